@@ -30,6 +30,7 @@ pub mod bootstrap;
 mod commands;
 mod completion;
 mod consent;
+mod entries;
 mod help;
 pub mod host_setup;
 mod lists;

@@ -2,13 +2,16 @@
 
 use super::StateFile;
 use crate::common::joining::client::{RETRY_PAUSE, unexpected};
-use crate::common::joining::machine::{Draft, Joiner, Route, directory, require, unusable};
+use crate::common::joining::machine::{
+    Joiner, Route, directory, require, set_credentials, unusable,
+};
 use crate::common::joining::{JoinError, Request, Response, TargetOffer};
 use crate::common::os::interface_mtu;
 use crate::common::programs::TargetJoinArguments;
 use crate::config::AgentConfig;
+use crate::config::edit::{Editor, Entry, number, texts};
+use holdfast_options::agent::{cluster, cluster_member, gue, health, network, target};
 use std::time::{Duration, Instant};
-use toml::{Table, Value};
 
 /// The time to wait for the agent to start and to hear from the owner.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -39,17 +42,14 @@ pub fn join(
         // A target's name is any text, and must not lead to another directory.
         let stem = format!("target-{}", offer.name.replace(['/', '\0'], "_"));
         let mut draft = draft_of(offer);
-        draft.set_credentials(&stem);
+        set_credentials(&mut draft, &stem);
         if !arguments.check.is_empty() {
-            draft.set(
-                "health",
-                "tcp",
-                Vec::from_iter(arguments.check.iter().map(ToString::to_string)),
-            );
+            draft.set(health::SECTION, health::TCP, texts(&arguments.check));
         }
         joiner.apply_options(&mut draft);
         report(&choose_interface(&mut draft, arguments.interface.as_deref())?);
-        let text = HEADER.to_owned() + &draft.render(&["target", "cluster", "network"]);
+        let text = HEADER.to_owned()
+            + &draft.render(&[target::SECTION, cluster::SECTION, network::SECTION]);
         AgentConfig::parse(&text, directory(path)).map_err(|it| unusable(it.iter()))?;
         joiner.install(&joiner.claim(&mut client)?, &stem, &text)?;
         report(&format!("wrote {} and the target's certificate", path.display()));
@@ -74,34 +74,37 @@ pub fn join(
     Ok(config.name)
 }
 
-fn draft_of(offer: TargetOffer) -> Draft {
-    let mut draft = Draft::default();
-    draft.set("target", "name", offer.name);
+fn draft_of(offer: TargetOffer) -> Editor {
+    let mut draft = Editor::default();
+    draft.set(target::SECTION, target::NAME, offer.name);
     let members = offer.members.iter().map(|(id, address)| {
-        let id = ("id".to_owned(), Value::from(i64::try_from(*id).unwrap_or_default()));
-        Table::from_iter([id, ("address".to_owned(), address.to_string().into())])
+        let mut entry = Entry::new(cluster_member::SECTION);
+        entry.set(cluster_member::ID, number(*id));
+        entry.set(cluster_member::ADDRESS, address.to_string());
+        entry
     });
-    draft.set("cluster", "member", members.collect::<Vec<_>>());
-    draft.set("network", "inside", offer.inside.to_string());
+    draft.set_list(cluster::SECTION, cluster_member::SECTION, members);
+    draft.set(network::SECTION, network::INSIDE, offer.inside.to_string());
     if let Some(inside) = offer.inside_ipv6 {
-        draft.set("network", "inside_ipv6", inside.to_string());
+        draft.set(network::SECTION, network::INSIDE_IPV6, inside.to_string());
     }
-    draft.set("network", "service", offer.service);
-    draft.set("network", "protected", offer.protected);
-    draft.set("network", "learn_networks", true);
+    draft.set(network::SECTION, network::SERVICE, offer.service);
+    draft.set(network::SECTION, network::PROTECTED, offer.protected);
+    draft.set(network::SECTION, network::LEARN_NETWORKS, true);
     if let Some(address) = offer.gue_address {
-        draft.set("gue", "require", true);
-        draft.set("gue", "address", address.to_string());
+        draft.set(gue::SECTION, gue::REQUIRE, true);
+        draft.set(gue::SECTION, gue::ADDRESS, address.to_string());
     }
     draft
 }
 
 /// Sets the interface and the router that lead to the cluster's inside address, and describes them.
-fn choose_interface(draft: &mut Draft, given: Option<&str>) -> Result<String, JoinError> {
-    let text = |option| draft.get("network", option).and_then(Value::as_str);
-    let route = text("inside").and_then(|it| Route::to(it.parse().ok()?));
-    let known =
-        given.or_else(|| text("interface")).or(route.as_ref().map(|it| it.interface.as_str()));
+fn choose_interface(draft: &mut Editor, given: Option<&str>) -> Result<String, JoinError> {
+    let text = |option| draft.text(network::SECTION, option);
+    let route = text(network::INSIDE).and_then(|it| Route::to(it.parse().ok()?));
+    let known = given
+        .or_else(|| text(network::INTERFACE))
+        .or(route.as_ref().map(|it| it.interface.as_str()));
     let interface = match known {
         Some(interface) => interface.to_owned(),
         None => {
@@ -115,9 +118,9 @@ fn choose_interface(draft: &mut Draft, given: Option<&str>) -> Result<String, Jo
         ));
     }
     let gateway = route.filter(|it| it.interface == interface).and_then(|it| it.gateway);
-    if let Some(gateway) = gateway.filter(|_| text("gateway").is_none()) {
-        draft.set("network", "gateway", gateway.to_string());
+    if let Some(gateway) = gateway.filter(|_| text(network::GATEWAY).is_none()) {
+        draft.set(network::SECTION, network::GATEWAY, gateway.to_string());
     }
-    draft.set("network", "interface", interface.as_str());
+    draft.set(network::SECTION, network::INTERFACE, interface.as_str());
     Ok(format!("using the interface {interface} to reach the cluster's inside address"))
 }

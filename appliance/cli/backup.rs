@@ -14,13 +14,15 @@ use super::host_setup::sharing::HOOKS_DIRECTORY;
 use super::render::{escape, escape_lines, rfc3339};
 use super::settings::{read_input, read_secret};
 use crate::common::durable;
-use crate::common::joining::machine::{Draft, directory, names_beside};
+use crate::common::joining::machine::{directory, names_beside};
 use crate::common::pki::gateway_ca;
+use crate::config::edit::Editor;
 use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
 use crate::config::shared::{self, Document, text_of};
 use crate::config::{encoding, only_line};
 use holdfast_api::FailureCode;
 use holdfast_cluster::SettingMap;
+use holdfast_options::daemon::{cluster, dpdk, log, member, outside, targets};
 use openssl::base64;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -292,14 +294,14 @@ impl Backup {
         let sections = self.local.iter().filter_map(|(name, it)| Some((name, it.as_table()?)));
         let options = sections.flat_map(|(section, all)| all.keys().map(move |it| (section, it)));
         let missing = options.filter(|(section, option)| {
-            *option != "join"
+            !cluster::JOIN.is_named(option)
                 && file.own_sections().get(*section).and_then(|it| it.get(option)).is_none()
         });
         missing.map(|(section, option)| format!("{section}.{option}")).collect()
     }
 
     pub(super) fn timing(&self) -> Option<&Value> {
-        self.local.get("cluster")?.get("timing")
+        self.local.get(cluster::SECTION.name)?.get(cluster::TIMING.name)
     }
 
     /// Returns the configuration file of a restored gateway. `fresh` is the file that a new gateway
@@ -307,26 +309,28 @@ impl Backup {
     pub(super) fn merge_into(&self, fresh: &Document) -> Zeroizing<String> {
         let mut settings = self.settings.clone();
         PLACEMENT.iter().for_each(|name| copy_setting(&mut settings, fresh.settings(), name));
-        let (mut own, saved) = (Draft(fresh.own_sections().clone()), Draft(self.local.clone()));
-        own.0.extend(saved.0.get("log").map(|it| ("log".to_owned(), it.clone())));
+        let (mut own, saved) =
+            (Editor::from(fresh.own_sections().clone()), Editor::from(self.local.clone()));
+        own.copy_section(log::SECTION, &saved);
         // A restore opens no listener that the gateway did not have.
-        if self.is_complete() && saved.get("outside", "address_ipv6").is_none() {
-            own.remove("outside", "address_ipv6");
+        if self.is_complete() && saved.get(outside::SECTION, outside::ADDRESS_IPV6).is_none() {
+            own.remove(outside::SECTION, outside::ADDRESS_IPV6);
         }
         // A slower profile may have been chosen for the network or for the number of tunnels.
-        let is_relaxed =
-            own.get("cluster", "timing").is_some_and(|it| it.as_str() == Some("relaxed"));
+        let is_relaxed = own
+            .get(cluster::SECTION, cluster::TIMING)
+            .is_some_and(|it| it.as_str() == Some("relaxed"));
         self.timing()
             .filter(|_| !is_relaxed)
             .into_iter()
-            .for_each(|it| own.set("cluster", "timing", it.clone()));
+            .for_each(|it| own.set(cluster::SECTION, cluster::TIMING, it.clone()));
         for (section, option) in [
-            ("cluster", "finalize"),
-            ("dpdk", "flows"),
-            ("targets", "listen"),
-            ("targets", "expected"),
-            ("member", "socket_group"),
-            ("member", "read_group"),
+            (cluster::SECTION, cluster::FINALIZE),
+            (dpdk::SECTION, dpdk::FLOWS),
+            (targets::SECTION, targets::LISTEN),
+            (targets::SECTION, targets::EXPECTED),
+            (member::SECTION, member::SOCKET_GROUP),
+            (member::SECTION, member::READ_GROUP),
         ] {
             saved
                 .get(section, option)
@@ -335,7 +339,7 @@ impl Backup {
         }
         let header =
             "# Written by `holdfast init --from`. All options are described in docs/options.md.\n";
-        let own = own.render(&["member", "cluster"]);
+        let own = own.render(&[member::SECTION, cluster::SECTION]);
         Zeroizing::new([header, &own, "\n", shared::render(&settings).trim_end(), "\n"].concat())
     }
 }

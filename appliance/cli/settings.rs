@@ -11,7 +11,7 @@ use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
     ChangeSettings, CheckSettings, CheckedSettings, Done, FailureCode, FindSettings, MovingPeers,
-    RequestKind, ResponseKind, Setting, SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
+    RequestKind, ResponseKind, SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
     Severity, TunnelEffects,
 };
 use holdfast_cluster::SettingMap;
@@ -22,16 +22,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
 use zeroize::Zeroizing;
 
 /// The maximum value of `--confirm-within` and other durations. An operator who has not confirmed a
 /// change within a day never will.
 const DURATION_S_MAX: u64 = 24 * 3_600;
-
-/// The number of configured names that the CLI lists when it is asked for a configuration entry
-/// with an unknown name.
-const NAMES_SHOWN: usize = 20;
 
 /// The options of every command that changes the cluster-wide configuration.
 #[derive(Debug, Clone, Default, Args)]
@@ -48,6 +43,50 @@ pub(super) struct ChangeOptions {
     pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) consent: ConsentOptions,
+}
+
+/// The options of a change that cannot be on trial, because a rollback would not undo the command's
+/// other effects, such as new files.
+#[derive(Debug, Default, Args)]
+pub(super) struct LastingChange {
+    /// Show what the change would do, and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    #[command(flatten)]
+    consent: ConsentOptions,
+}
+
+impl LastingChange {
+    pub(super) fn options(&self) -> ChangeOptions {
+        ChangeOptions {
+            dry_run: self.dry_run,
+            consent: self.consent.clone(),
+            ..ChangeOptions::default()
+        }
+    }
+
+    /// Makes a change whose files must be written first. A dry run or a refused change writes none.
+    pub(super) fn apply_after(
+        &self,
+        socket: &Path,
+        request: ChangeSettings,
+        note: &str,
+        write_files: impl FnOnce() -> Result<(), Fault>,
+    ) -> Outcome {
+        let rehearsal = ChangeOptions { dry_run: true, ..self.options() };
+        let planned = change(socket, request.clone(), &rehearsal, note)?;
+        if self.dry_run {
+            return Ok(planned);
+        }
+
+        let apply = || change(socket, request, &self.options(), note);
+        if planned.exit != Exit::Ok {
+            // The daemon words the refusal, unless the hazard has gone in the meantime.
+            return apply().and_then(|answer| write_files().map(|()| answer));
+        }
+        write_files()?;
+        apply()
+    }
 }
 
 /// Parses a duration such as `90`, `90s`, `5m` or `1h` into seconds.
@@ -67,130 +106,6 @@ pub(super) fn seconds_up_to(text: &str, most: u64) -> Option<u32> {
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     u32::try_from(seconds.filter(|seconds| (1..=most).contains(seconds))?).ok()
-}
-
-/// Returns the current options of a named configuration entry, such as a connection, or a TOML
-/// table with only the name if the entry does not exist, and the revision that was read.
-pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<(Table, u64), Fault> {
-    let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
-    let settings = find(socket, &[format!("{list}.{name}")])?;
-    Ok((entry_of(&settings, list, name).unwrap_or(named), settings.revision))
-}
-
-pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fault> {
-    let mut options = Vec::new();
-    for other in others {
-        let usage = || {
-            Fault::usage(
-                format!("--set {other}: expected OPTION=VALUE"),
-                "see docs/options.md for the list of options",
-            )
-        };
-        let (key, value) = other.split_once('=').ok_or_else(usage)?;
-        // A misspelled name would expose the secret too.
-        if holdfast_options::daemon::is_secret(key.trim())
-            || key.contains("psk")
-            || key.contains("password")
-        {
-            return Err(Fault::usage(
-                "--set does not accept keys or passwords, because other users of this machine can see the command line",
-                "put the key in a file and use --psk-file; set a PPK or a BGP password in a file for `holdfast config apply`",
-            ));
-        }
-        if key.trim() == "name" {
-            return Err(Fault::usage(
-                "--set cannot change the name",
-                "give the name as the first argument after `add`",
-            ));
-        }
-        // Parse the value as TOML (a number, a list and so on), and fall back to a plain string.
-        let parsed: Result<Table, _> = toml::from_str(&format!("value = {value}"));
-        let value = parsed.ok().and_then(|mut table| table.remove("value"));
-        let value = value.unwrap_or_else(|| Value::from(other[key.len() + 1..].to_owned()));
-        options.push((key.trim().to_owned(), value));
-    }
-    shared::set_options(list, entry, options)
-        .map_err(|message| Fault::usage(message, "give each option only once with --set"))
-}
-
-/// Adds or replaces one named entry of the cluster-wide configuration, such as a connection or a
-/// target (backend server). Fails if the entry has changed since the revision `read`.
-pub(super) fn put(
-    socket: &Path,
-    read: u64,
-    list: &str,
-    name: &str,
-    entry: Table,
-    trial: &ChangeOptions,
-) -> Outcome {
-    let name = format!("{list}.{name}");
-    let request = single_setting(Some(read), name.clone(), Some(to_toml(&entry)));
-    change(socket, request, trial, &name)
-}
-
-/// Returns whether the running configuration already has a section of the kind `list`, such as
-/// `target`, with this `name` and exactly the options in `entry`.
-pub(super) fn is_applied(
-    socket: &Path,
-    list: &str,
-    name: &str,
-    entry: &Table,
-) -> Result<bool, Fault> {
-    let request = single_setting(None, format!("{list}.{name}"), Some(to_toml(entry)));
-    Ok(preview(socket, request)?.changes.is_empty())
-}
-
-/// Returns the TOML text of a configuration entry, as the cluster-wide configuration stores it.
-pub(super) fn to_toml(entry: &Table) -> String {
-    shared::text_of(&shared::setting(0, entry.clone())).to_owned()
-}
-
-pub(super) fn remove(socket: &Path, list: &str, name: &str, trial: &ChangeOptions) -> Outcome {
-    let settings = fetch_entry(socket, list, name)?;
-    text_of(&settings, list, name)?;
-    let name = format!("{list}.{name}");
-    let request = single_setting(Some(settings.revision), name.clone(), None);
-    change(socket, request, trial, &format!("remove {name}"))
-}
-
-pub(super) fn single_setting(
-    read_revision: Option<u64>,
-    name: String,
-    text: Option<String>,
-) -> ChangeSettings {
-    let settings = vec![Setting { name, rank: 0, text }];
-    ChangeSettings { settings, read_revision, ..ChangeSettings::default() }
-}
-
-/// Returns the options of a named configuration entry, with digests in place of its secrets. Fails
-/// if the entry does not exist.
-pub(super) fn entry_of(settings: &Settings, list: &str, name: &str) -> Result<Table, Fault> {
-    toml::from_str(text_of(settings, list, name)?).map_err(|_| unexpected_response())
-}
-
-/// Returns the TOML text of a named configuration entry, such as a connection. Fails if the entry
-/// does not exist.
-pub(super) fn text_of<'s>(
-    settings: &'s Settings,
-    list: &str,
-    name: &str,
-) -> Result<&'s str, Fault> {
-    let prefix = format!("{list}.");
-    let entries =
-        || settings.settings.iter().filter_map(|it| Some((it.name.strip_prefix(&prefix)?, it)));
-    let found = entries().find(|(found, _)| *found == name);
-    found.and_then(|(_, setting)| setting.text.as_deref()).ok_or_else(|| {
-        let mut names: Vec<&str> = entries().map(|(name, _)| name).take(NAMES_SHOWN + 1).collect();
-        if let Some(further) = names.get_mut(NAMES_SHOWN) {
-            *further = "...";
-        }
-        let next_action = if names.is_empty() {
-            format!("no {list} is configured; add one with `holdfast {list} add`")
-        } else {
-            format!("use one of the configured names: {}", escape(&names.join(", ")))
-        };
-        Fault::of(FailureCode::NotFound, format!("there is no {list} {name:?}"), next_action)
-    })
 }
 
 /// Reads a key or a password from a file or, for `-`, from standard input.
@@ -309,13 +224,6 @@ pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
         Err(fault) if fault.exit == Exit::Usage => fetch(socket, false),
         Err(fault) => Err(fault),
     }
-}
-
-/// Fetches one named configuration section, such as one `[[target]]`, from the daemon. If it does
-/// not exist, fetches all sections of that kind, so that the error can suggest other names.
-pub(super) fn fetch_entry(socket: &Path, list: &str, name: &str) -> Result<Settings, Fault> {
-    let found = find(socket, &[format!("{list}.{name}")])?;
-    if found.settings.is_empty() { find(socket, &[format!("{list}.")]) } else { Ok(found) }
 }
 
 pub(super) fn send_change(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
@@ -614,25 +522,5 @@ mod tests {
              ! 2 peers of connection staff will keep the old networks and PRF until the next login; Windows and swanctl devices also need a new profile for added networks\n\
              ! 1 peer of connection old will be disconnected"
         );
-    }
-
-    #[test]
-    fn cli_set_option_parses_values_as_toml_and_rejects_secrets() {
-        let mut entry = Table::new();
-        let others = ["esn=never", "liveness_s=0", "per_worker=true", "local_ts=[\"10.0.0.1\"]"];
-        set_others("connection", &mut entry, &others.map(str::to_owned)).unwrap();
-        assert_eq!(entry["esn"].as_str(), Some("never"));
-        assert_eq!(entry["liveness_s"].as_integer(), Some(0));
-        assert_eq!(entry["per_worker"].as_bool(), Some(true));
-        assert_eq!(entry["local_ts"].as_array().map(Vec::len), Some(1));
-        set_others("connection", &mut entry, &["dpd_interval_s=7".to_owned()]).unwrap();
-        assert_eq!(
-            (entry["liveness_s"].as_integer(), entry.get("dpd_interval_s")),
-            (Some(7), None)
-        );
-        for refused in ["esn", "ppk=hush", "former_psk=hush", "previous_psk=hush"] {
-            let fault = set_others("connection", &mut entry, &[refused.to_owned()]).unwrap_err();
-            assert_eq!((fault.exit, fault.message.contains("hush")), (Exit::Usage, false));
-        }
     }
 }

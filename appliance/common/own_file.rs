@@ -2,30 +2,32 @@
 
 use crate::common::durable::{Survives, replace_with};
 use crate::config::Config;
+use crate::config::edit::Editor;
 use crate::config::files::{CONFIG_BYTES_MAX, read_text};
+use holdfast_options::daemon::cluster;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// Replaces each line for which `change` returns a text. The line is given without its comment and
-/// its spaces. Returns whether a line was replaced.
-pub(crate) fn edit(path: &Path, change: impl Fn(&str) -> Option<String>) -> io::Result<bool> {
+/// Applies `change` to the file. The `comment` goes above each new line.
+pub(crate) fn edit(
+    path: &Path,
+    comment: Option<&str>,
+    change: impl FnOnce(&mut Editor),
+) -> io::Result<()> {
     let path = path.canonicalize()?;
     let (old, before) = (Zeroizing::new(read_text(&path, CONFIG_BYTES_MAX)?), path.metadata()?);
-    let mut new = Zeroizing::new(String::new());
-    for line in old.split_inclusive('\n') {
-        let bare = line.chars().take_while(|it| *it != '#').filter(|it| !it.is_whitespace());
-        new.push_str(change(&Zeroizing::new(String::from_iter(bare))).as_deref().unwrap_or(line));
-    }
+    let new =
+        Editor::rewrite(&old, comment, change).map_err(|it| io::Error::other(it.to_string()))?;
     if new == old {
-        return Ok(false);
+        return Ok(());
     }
-    new.parse::<toml::Table>().map_err(|error| io::Error::other(error.message().to_owned()))?;
+
     replace_with(&path, &path.with_extension("new"), 0o600, Survives::PowerFailure, |file| {
         fchown(&*file, Some(before.uid()), Some(before.gid()))?;
         file.set_permissions(before.permissions())?;
-        file.write_all(new.as_bytes()).map(|()| true)
+        file.write_all(new.as_bytes())
     })
 }
 
@@ -37,14 +39,10 @@ pub(crate) const fn founds_alone(config: &Config) -> bool {
 /// Records outside the data directory that the cluster has grown, so that its first member cannot found a
 /// second cluster after losing that directory. The error asks the operator to do so.
 pub(crate) fn stop_founding(path: &Path) -> Result<(), String> {
-    const JOINING: &str = "[cluster]\n# With an empty data directory, this member must not found a second cluster.\njoin = true\n";
-    let change = |line: &str| match line {
-        "[cluster]" => Some(JOINING.to_owned()),
-        "join=false" => Some(String::new()),
-        _ => None,
-    };
+    const WHY: &str = "With an empty data directory, this member must not found a second cluster.";
+    let join = |file: &mut Editor| file.set(cluster::SECTION, cluster::JOIN, true);
     if Config::load_own(path)
-        .is_ok_and(|it| !founds_alone(&it) || edit(path, change).unwrap_or(false))
+        .is_ok_and(|it| !founds_alone(&it) || edit(path, Some(WHY), join).is_ok())
     {
         return Ok(());
     }

@@ -3,10 +3,10 @@
 //! A restore happens in an emergency, from a file that nobody can edit. It therefore refuses no
 //! setting with which a daemon starts.
 
-use super::{ADDRESS_HOOK, Backup, Origin, options_of};
+use super::{ADDRESS_HOOK, Backup, Origin};
 use crate::common::pki::{PkiError, gateway_ca};
 use crate::config::Problem;
-use crate::config::shared::{setting, shown_name};
+use crate::config::edit::{Entry, setting_name};
 use holdfast_options::daemon::{credential, target};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,22 +35,15 @@ impl Backup {
 
     /// Renews the gateway's certificate if that is due, and returns a note on the outcome.
     pub(in crate::cli) fn renew_certificate(&mut self, config: Option<&Path>) -> Option<String> {
-        let rank = self.settings.get(gateway_ca::SETTING)?.rank();
-        let mut entry = options_of(&self.settings, gateway_ca::SETTING);
-        let chain = entry.get_mut(credential::CERTIFICATE.stored_name())?;
-
-        let note = match chain.as_str().and_then(|it| self.renewed(it, config)) {
-            Some(Ok(renewed)) => {
-                *chain = renewed.into();
-                Some("the gateway's certificate is renewed; clients need no change".to_owned())
-            }
-            Some(Err(error)) => Some(format!("cannot renew the gateway's certificate: {error}")),
-            None => None,
+        let mut entry = Entry::stored(&self.settings, credential::SECTION, gateway_ca::NAME);
+        let renewed = match self.renewed(entry.text(credential::CERTIFICATE)?, config)? {
+            Ok(renewed) => renewed,
+            Err(error) => return Some(format!("cannot renew the gateway's certificate: {error}")),
         };
 
-        // This also wipes the copy of the private key.
-        self.settings.insert(gateway_ca::SETTING.to_owned(), setting(rank, entry));
-        note
+        entry.set(credential::CERTIFICATE, renewed);
+        entry.store(&mut self.settings);
+        Some("the gateway's certificate is renewed; clients need no change".to_owned())
     }
 
     /// Returns the successor of `chain`, unless none is due or the CA's key is nowhere to be read.
@@ -71,13 +64,13 @@ impl Backup {
     /// Makes ordinary targets of those that ran on a member's host, because the members are new.
     /// Services may refer to such a target, so it is not removed.
     fn detach_targets(&mut self) -> Vec<String> {
-        let (before, mut notes) = (self.settings.clone(), Vec::new());
-        for (name, stored) in before.with_prefix("target.") {
-            let mut entry = options_of(&before, name);
-            let Some(member) = entry.remove(target::MEMBER.stored_name()) else { continue };
+        let mut notes = Vec::new();
+        for mut entry in Entry::all(&self.settings, target::SECTION) {
+            let Some(member) = entry.get(target::MEMBER).cloned() else { continue };
+            entry.remove(target::MEMBER);
+            entry.store(&mut self.settings);
 
-            self.settings.insert(name.clone(), setting(stored.rank(), entry));
-            let name = shown_name(name);
+            let name = setting_name(target::SECTION, entry.name());
             notes.push(format!("{name} ran on the previous member {member}, and is restored without the option member; docs/targets.md explains how to run it on a new member"));
         }
         notes

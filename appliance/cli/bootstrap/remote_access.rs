@@ -1,15 +1,15 @@
 //! Generates the sections and files of a remote access gateway on one shared interface.
 
-use super::member::{explained, shared_interface};
+use super::member::write_shared_interface;
 use crate::cli::backup::Backup;
 use crate::cli::commands::MovedBy;
 use crate::cli::host_setup::network::{Uplink, other_networks};
 use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
 use crate::config::Prefix;
+use crate::config::edit::{Editor, Writer, number, texts};
 use holdfast_options::daemon::later::MACHINE;
-use std::fmt::Write;
+use holdfast_options::daemon::{addresses, connection, credential, ike, nat, outside, pool};
 use std::net::Ipv4Addr;
-use toml::Value;
 use zeroize::Zeroizing;
 
 /// The file beside the configuration that holds the gateway's certificate chain.
@@ -20,6 +20,12 @@ pub(in crate::cli) const PRIVATE_KEY_FILE: &str = "gateway.key";
 /// The unique local addresses (RFC 4193) with which clients route IPv6 into the tunnel. They never
 /// leave the gateway, and clients prefer IPv4 to them (RFC 6724).
 const POOL_V6: &str = "fd6b:93c1:e45a::/64";
+
+/// The name of the users' connection and of its pool.
+const PEOPLE: &str = "people";
+/// The lifetime of the users' SAs. Our rekey is due from 80% of it on, and Apple's clients wait for
+/// 24 hours.
+const LIFETIME_S: u32 = 36 * 3_600;
 
 /// The choices of `holdfast init`.
 pub struct RemoteAccess {
@@ -63,70 +69,77 @@ impl RemoteAccess {
     /// Returns the configuration `text` with the certificate and key inline, so that it can be
     /// checked before any file exists.
     pub(in crate::cli) fn with_files_inline(&self, text: &str) -> Zeroizing<String> {
-        self.files().fold(Zeroizing::new(text.to_owned()), |text, (name, content)| {
-            text.replace(&format!("_file = \"{name}\""), &format!(" = {}", Value::from(content)))
-                .into()
-        })
+        let GatewayCredential { chain, key, .. } = &self.credential;
+        let inline = Editor::rewrite(text, None, |file| {
+            // A restored credential is inline already.
+            if file.text(credential::SECTION, credential::KEY_FILE) == Some(PRIVATE_KEY_FILE) {
+                file.set(credential::SECTION, credential::CERTIFICATE, chain.as_str());
+                file.set(credential::SECTION, credential::KEY, key.as_str());
+            }
+        });
+
+        // The check reports a text that is not TOML.
+        inline.unwrap_or_else(|_| text.to_owned().into())
     }
 
-    /// Returns the sections that follow `[cluster]`.
-    pub(super) fn sections(&self) -> String {
-        let mut text = shared_interface(&self.uplink.interface, MACHINE);
-        explained(
-            &mut text,
-            &format!("address_ipv6 = \"{MACHINE}\""),
-            "Peers may connect over IPv6 too.",
-        );
+    /// Writes the sections that follow `[cluster]`.
+    pub(super) fn write_sections(&self, file: &mut Writer) {
+        self.write_network(file);
+        self.write_logins(file);
+    }
+
+    fn write_network(&self, file: &mut Writer) {
+        write_shared_interface(file, &self.uplink.interface, MACHINE);
+        file.set(outside::ADDRESS_IPV6, MACHINE).explain("Peers may connect over IPv6 too.");
         if self.workers > 1 {
-            explained(&mut text, &format!("queues = {}", self.workers), "The number of workers.");
+            file.set(outside::QUEUES, number(self.workers)).explain("The number of workers.");
         }
-        text += "\n[addresses]\n";
+
         let common = self.floating.map_or_else(|| MACHINE.to_owned(), |it| it.to_string());
         let about = match self.floating {
             Some(_) => "The floating address (cluster VIP) that peers connect to.",
             None => "This machine's own address, until the cluster gets a floating address.",
         };
-        explained(&mut text, &format!("common = \"{common}\""), about);
-        explained(&mut text, "reject_ipv6 = true", "Clients fall back to IPv4 inside the tunnel.");
+        file.section(addresses::SECTION);
+        file.set(addresses::COMMON, common).explain(about);
+        file.set(addresses::REJECT_IPV6, true)
+            .explain("Clients fall back to IPv4 inside the tunnel.");
         if let Some(method) = self.moved_by.option() {
-            explained(
-                &mut text,
-                &format!("moved_by = \"{method}\""),
-                "The cloud moves the address.",
-            );
+            file.set(addresses::MOVED_BY, method).explain("The cloud moves the address.");
         }
-        text += "\n[nat]\n";
-        explained(
-            &mut text,
-            "machine_networks = true",
-            "Users reach this machine's other networks.",
-        );
-        let ports = format!("host_ports = \"{}\"", holdfast_member::NatConfig::WIDE_HOST_PORTS);
-        explained(&mut text, &ports, "The users' ports on this machine's own address.");
-        let (public, pool) = (Value::from(self.public.as_str()), self.pool);
+
+        file.section(nat::SECTION);
+        file.set(nat::MACHINE_NETWORKS, true).explain("Users reach this machine's other networks.");
+        file.set(nat::HOST_PORTS, holdfast_member::NatConfig::WIDE_HOST_PORTS.to_string())
+            .explain("The users' ports on this machine's own address.");
+    }
+
+    fn write_logins(&self, file: &mut Writer) {
+        file.section(ike::SECTION);
+        file.set(ike::LOCAL_ID, self.public.as_str());
+
+        file.section(credential::SECTION);
+        file.set(credential::NAME, "gateway");
+        file.set(credential::CERTIFICATE_FILE, CERTIFICATE_FILE);
+        file.set(credential::KEY_FILE, PRIVATE_KEY_FILE);
+
         // One account must not be able to take the whole pool.
-        let devices = ((1_u64 << (32 - pool.length())) / 4).clamp(1, 10);
-        let dns = Value::from(self.dns.iter().map(ToString::to_string).collect::<Vec<_>>());
-        let _ = write!(
-            text,
-            "\n[ike]\nlocal_id = {public}\n\n\
-             [[credential]]\nname = \"gateway\"\n\
-             certificate_file = \"{CERTIFICATE_FILE}\"\nkey_file = \"{PRIVATE_KEY_FILE}\"\n\n\
-             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\", \"{POOL_V6}\"]\ndns = {dns}\n\
-             devices_per_user = {devices}\n\n\
-             [[connection]]\nname = \"people\"\npool = \"people\"\n"
-        );
-        explained(&mut text, "auth = \"eap\"", "Users log in with a name and a password.");
-        explained(
-            &mut text,
-            "local_ts = [\"0.0.0.0/0\", \"::/0\"]",
-            "All traffic uses the tunnel.",
-        );
-        explained(&mut text, "source_nat = true", "Other hosts see the gateway's address.");
-        explained(&mut text, "dpd_interval_s = 3600", "A device may sleep for an hour.");
-        // Our rekey is due from 80% of the lifetime on, and Apple's clients wait for 24 hours.
-        explained(&mut text, "ike_lifetime_s = 129600", "Clients rekey first.");
-        text += "child_lifetime_s = 129600\n";
-        text
+        let devices = ((1_i64 << (32 - self.pool.length())) / 4).clamp(1, 10);
+        file.section(pool::SECTION);
+        file.set(pool::NAME, PEOPLE);
+        file.set(pool::ADDRESSES, vec![self.pool.to_string().as_str(), POOL_V6]);
+        file.set(pool::DNS, texts(&self.dns));
+        file.set(pool::DEVICES_PER_USER, devices);
+
+        file.section(connection::SECTION);
+        file.set(connection::NAME, PEOPLE);
+        file.set(connection::POOL, PEOPLE);
+        file.set(connection::AUTH, "eap").explain("Users log in with a name and a password.");
+        file.set(connection::LOCAL_TS, vec!["0.0.0.0/0", "::/0"])
+            .explain("All traffic uses the tunnel.");
+        file.set(connection::SOURCE_NAT, true).explain("Other hosts see the gateway's address.");
+        file.set(connection::DPD_INTERVAL_S, 3_600).explain("A device may sleep for an hour.");
+        file.set(connection::IKE_LIFETIME_S, LIFETIME_S).explain("Clients rekey first.");
+        file.set(connection::CHILD_LIFETIME_S, LIFETIME_S);
     }
 }

@@ -3,18 +3,20 @@
 use super::credential::ca_key;
 use super::{CONFIG_DEFAULT, init};
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
-use crate::cli::backup::{Backup, Origin, options_of, passphrase};
+use crate::cli::backup::{Backup, Origin, passphrase};
 use crate::cli::lists::Screen;
 use crate::cli::render::escape;
 use crate::cli::request::{member_addresses, status};
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{gateway_ca, write_private};
+use crate::config::edit::{Editor, Entry, texts};
 use crate::config::machine::Machine;
-use crate::config::shared::{Document, setting};
+use crate::config::shared::Document;
 use crate::config::{Config, now_unix_s};
 use clap::Args;
 use holdfast_api::{FailureCode, ProblemCode};
 use holdfast_cluster::SettingMap;
+use holdfast_options::daemon::{credential, pool, targets};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -42,15 +44,13 @@ pub(super) struct BackupArguments {
 
 /// Writes out the DNS servers that follow the machine, because another machine cannot know them.
 fn update_dns(settings: &mut SettingMap, machine: &Machine) {
-    let before = settings.clone();
-    for (name, stored) in before.with_prefix("pool.") {
-        let mut entry = options_of(&before, name);
-        let Some(dns) = entry.get_mut("dns").and_then(|it| it.as_array_mut()) else { continue };
+    for mut entry in Entry::all(settings, pool::SECTION) {
+        let dns = entry.items(pool::DNS);
         let old: Vec<IpAddr> = dns.iter().filter_map(|it| it.as_str()?.parse().ok()).collect();
         let new = machine.follow_servers(&old);
         if new != old {
-            *dns = new.iter().map(|it| it.to_string().into()).collect();
-            settings.insert(name.clone(), setting(stored.rank(), entry));
+            entry.set(pool::DNS, texts(new));
+            entry.store(settings);
         }
     }
 }
@@ -111,9 +111,9 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments, screen: &mut Scree
             "run this command as root, and give this member's file with --config",
         )
     })?;
-    let mut local = own.own_sections().clone();
-    if let Some(section) = local.get_mut("targets").and_then(|it| it.as_table_mut()) {
-        section.insert("expected".to_owned(), Vec::from_iter(targets_with_agents(socket)?).into());
+    let mut local = Editor::from(own.own_sections().clone());
+    if local.has(targets::SECTION) {
+        local.set(targets::SECTION, targets::EXPECTED, texts(targets_with_agents(socket)?));
     }
     let loaded = Config::load_own(config).ok();
     let past =
@@ -124,7 +124,7 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments, screen: &mut Scree
     });
     let mut backup = Backup {
         settings: as_map(&settings),
-        local,
+        local: local.sections().clone(),
         machines: members.chain(past).collect(),
         resolvers: init::resolvers(),
         origin: Some(Origin {
@@ -136,8 +136,8 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments, screen: &mut Scree
     };
     loaded.iter().for_each(|it| update_dns(&mut backup.settings, &it.machine));
     let mut notes = Vec::new();
-    let credential = options_of(&backup.settings, gateway_ca::SETTING);
-    if let Some(chain) = credential.get("certificate").and_then(|it| it.as_str())
+    let credential = Entry::stored(&backup.settings, credential::SECTION, gateway_ca::NAME);
+    if let Some(chain) = credential.text(credential::CERTIFICATE)
         && gateway_ca::public_name(chain).is_some()
         && let Err(fault) =
             ca_key::lock(config).and_then(|_lock| ca_key::ensure(socket, config, chain))

@@ -4,21 +4,23 @@ mod access;
 mod key;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::entries::{look_up, put, remove, set_others};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, duration, escape, wrap_indented};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
-use crate::cli::settings::{ChangeOptions, entry_or_new, find, put, read_key, remove, set_others};
+use crate::cli::settings::{ChangeOptions, find, read_key};
 use crate::cli::shards::{Row, Shards};
 use crate::common::clock::unix_ms;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
+use crate::config::edit::{Entry, setting_name};
 use access::{Access, AccessArguments};
 use clap::{Args, Subcommand};
 use holdfast_api::{
     Dial, Dials, DialsRequest, FailureCode, MissingSubnets, RefusalsRequest, RequestKind,
     ResponseKind, SaList, SaListRequest, StartConnection,
 };
-use holdfast_options::stored;
+use holdfast_options::daemon::connection;
 use key::KeyArguments;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,9 +36,9 @@ pub(super) enum ConnectionCommand {
     /// Add a connection that uses a pre-shared key, or update any connection. Omitted options keep
     /// their values.
     #[command(after_help = examples![
-        "holdfast connection add branch --remote-ts 10.78.0.0/16 --psk-file branch.psk \\",
-        "  --remote-id branch.example.org --set dpd_interval_s=10",
-        "holdfast connection add branch --allow default --allow '192.0.2.50 tcp:22'",
+        "holdfast connection add branch --remote-id branch.example.org --psk-file branch.psk \\",
+        "  --remote-ts 10.78.0.0/16 --local-ts 10.0.1.0/24 --set dpd_interval_s=10",
+        "holdfast connection add branch --allow '10.0.1.20 tcp:443' --allow '10.0.1.50 tcp:22'",
         "holdfast connection add branch --clear allow",
     ])]
     Add(Box<ConnectionArguments>),
@@ -45,9 +47,9 @@ pub(super) enum ConnectionCommand {
     /// The previous key stays valid until you run the command with --forget-previous. Established
     /// tunnels stay up.
     #[command(after_help = examples![
-        "holdfast connection key road --psk-file new.psk",
+        "holdfast connection key branch --psk-file new.psk",
         "# Once all peers use the new key",
-        "holdfast connection key road --forget-previous",
+        "holdfast connection key branch --forget-previous",
     ])]
     Key(KeyArguments),
     /// Initiate a connection's tunnel now.
@@ -77,6 +79,10 @@ pub(super) struct ConnectionArguments {
     /// be repeated. A new connection requires it.
     #[arg(long, value_name = "NETWORK")]
     remote_ts: Vec<String>,
+    /// The local traffic selector: a network that the peer reaches, such as 10.0.1.0/24. May be
+    /// repeated. The default is the service addresses, which a new gateway from `holdfast init` lacks.
+    #[arg(long, value_name = "NETWORK")]
+    local_ts: Vec<String>,
     /// Accept only peers with this IKE identity.
     #[arg(long, value_name = "ID")]
     remote_id: Option<String>,
@@ -107,32 +113,37 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
             };
             Answer::new(dials(&started), &started)
         }
-        ConnectionCommand::Remove { name, trial } => remove(socket, "connection", &name, &trial),
-        ConnectionCommand::Add(arguments) => {
-            let key = arguments.psk_file.as_deref().map(read_key).transpose()?;
-            let (mut entry, read) = entry_or_new(socket, "connection", &arguments.name)?;
-            let is_new = entry.keys().all(|option| option == "name");
-            if is_new && (key.is_none() || arguments.remote_ts.is_empty()) {
-                return Err(Fault::of(
-                    FailureCode::NotFound,
-                    format!("there is no connection {:?} to update", arguments.name),
-                    "correct the name, or give --remote-ts and --psk-file to add the connection",
-                ));
-            }
-            if let Some(key) = &key {
-                entry = key::with_key(entry, &hex::encode(key));
-            }
-            if !arguments.remote_ts.is_empty() {
-                entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
-            }
-            arguments.access.apply(&mut entry);
-            if let Some(id) = &arguments.remote_id {
-                entry.insert("remote_id".to_owned(), id.clone().into());
-            }
-            set_others("connection", &mut entry, &arguments.others)?;
-            put(socket, read, "connection", &arguments.name, entry, &arguments.trial)
+        ConnectionCommand::Remove { name, trial } => {
+            remove(socket, connection::SECTION, &name, &trial)
         }
+        ConnectionCommand::Add(arguments) => add(socket, &arguments),
     }
+}
+
+/// Adds or updates a connection.
+fn add(socket: &Path, arguments: &ConnectionArguments) -> Outcome {
+    let ConnectionArguments { name, remote_ts, local_ts, .. } = arguments;
+    let key = arguments.psk_file.as_deref().map(read_key).transpose()?;
+    let (present, read) = look_up(socket, connection::SECTION, name)?;
+    if present.is_none() && (key.is_none() || remote_ts.is_empty()) {
+        return Err(Fault::of(
+            FailureCode::NotFound,
+            format!("there is no connection {name:?} to update"),
+            "correct the name, or give --remote-ts and --psk-file to add the connection",
+        ));
+    }
+
+    let mut entry = present.unwrap_or_else(|| Entry::named(connection::SECTION, name));
+    entry.update(connection::PSK_HEX, key.map(hex::encode));
+    entry.update(connection::REMOTE_ID, arguments.remote_id.as_deref());
+    for (option, networks) in [(connection::REMOTE_TS, remote_ts), (connection::LOCAL_TS, local_ts)]
+    {
+        entry.update(option, (!networks.is_empty()).then(|| networks.clone()));
+    }
+    arguments.access.apply(&mut entry);
+    set_others(&mut entry, &arguments.others)?;
+
+    put(socket, read, &entry, &arguments.trial)
 }
 
 /// A configured connection and its state, as one row of `holdfast connection list`.
@@ -192,13 +203,15 @@ pub(in crate::cli) fn count_sas(
 }
 
 fn rows(socket: &Path) -> Result<Vec<ConnectionRow>, Fault> {
-    let settings = find(socket, &["connection.".to_owned()])?;
+    let prefix = setting_name(connection::SECTION, "");
+    let settings = find(socket, std::slice::from_ref(&prefix))?;
     let mut rows: BTreeMap<&str, (u64, ConnectionRow)> = BTreeMap::new();
     for setting in &settings.settings {
-        if let Some(name) = setting.name.strip_prefix("connection.") {
-            let mut written = setting.text.iter().flat_map(|text| stored::parse(text));
-            let former_key = written.any(|it| !it.split_previous().0.is_empty());
-            let access = Access::of(setting.text.as_deref().unwrap_or_default());
+        if let Some(name) = setting.name.strip_prefix(&prefix) {
+            let text = setting.text.as_deref().unwrap_or_default();
+            let entry = Entry::parse(connection::SECTION, text)
+                .unwrap_or_else(|_| Entry::new(connection::SECTION));
+            let (former_key, access) = (entry.has(connection::PREVIOUS_PSK), Access::of(&entry));
             let row = ConnectionRow {
                 name: name.to_owned(),
                 former_key,

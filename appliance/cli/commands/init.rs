@@ -30,6 +30,7 @@ use crate::config::{Check, Config, Prefix};
 use clap::Args;
 use holdfast_api::FailureCode;
 use holdfast_netdev::Attachment;
+use holdfast_options::daemon::credential::{CERTIFICATE, KEY};
 use holdfast_pki::{CertificateInfo, Name};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -237,8 +238,8 @@ fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
     };
     let key_file = arguments.key_file.as_ref().unwrap_or(file);
     let entry = credential::entry("gateway", file, key_file, arguments.passphrase_file.as_deref())?;
-    let text = |option| entry.get(option).and_then(|it| it.as_str()).unwrap_or_default().to_owned();
-    let (chain, key) = (text("certificate"), zeroize::Zeroizing::new(text("key")));
+    let text = |option| entry.text(option).unwrap_or_default().to_owned();
+    let (chain, key) = (text(CERTIFICATE), zeroize::Zeroizing::new(text(KEY)));
     let unusable = |file: &Path, what: &str| {
         Fault::of(
             FailureCode::FileInvalid,

@@ -180,7 +180,7 @@ impl Command {
                 lacks(format!("connection.{name}"))
             }
             Self::Service(Service::Remove { name, .. }) => lacks(format!("service.{name}")),
-            Self::Target(Target::Remove { name }) => lacks(format!("target.{name}")),
+            Self::Target(Target::Remove { name, .. }) => lacks(format!("target.{name}")),
             Self::Target(Target::Drain { name, deadline: None, wait: false }) => {
                 target_is(name, true)
             }
@@ -294,4 +294,12 @@ fn warn_of_differences(shards: &Shards, with_secrets: bool, answer: &mut Answer)
     let found = differences(shards, with_secrets);
     answer.notes.extend(found.iter().map(|it| format!("WARNING: {}; {}", it.what, it.next_action)));
     !found.is_empty()
+}
+
+#[cfg(test)]
+impl Arguments {
+    /// Returns whether the command edits entries of the cluster-wide configuration.
+    pub(in crate::cli) fn is_edit(&self) -> bool {
+        self.command.scope() == Scope::Edit
+    }
 }

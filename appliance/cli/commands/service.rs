@@ -1,7 +1,6 @@
 //! `holdfast service`: lists, configures and drains the load-balanced services.
 
 mod edit;
-pub(super) mod references;
 #[cfg(test)]
 mod tests;
 
@@ -9,7 +8,7 @@ use crate::cli::answer::Outcome;
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, dash, duration};
 use crate::cli::request::{self, call, unexpected_response};
-use crate::cli::settings::{ChangeOptions, change, fetch, seconds};
+use crate::cli::settings::{ChangeOptions, change, seconds};
 use crate::cli::shards::{Row, Shards};
 use crate::common::programs::examples;
 use clap::Subcommand;
@@ -35,8 +34,9 @@ pub(super) enum Command {
     /// `default_service`. If that would empty the default service, the command needs
     /// --keep-in-default or --leave-default.
     #[command(after_help = examples![
-        "holdfast service add web --protocol tcp --port 443 --target web1 --target web2=3 --check tcp:443",
-        "holdfast service add dns --port 53 --target ns1 --backup web1 --keep-in-default",
+        "holdfast service add web --address 10.200.0.1 --protocol tcp --port 443 \\",
+        "  --target web1 --target web2=3 --check tcp:443 --leave-default",
+        "holdfast service add dns --address 10.200.0.1 --port 53 --target web2 --backup web1",
     ])]
     Add(Box<NewService>),
     /// Remove a service from all members.
@@ -50,7 +50,7 @@ pub(super) enum Command {
         options: ChangeOptions,
     },
     /// Stop sending new flows of one service to a target. Existing flows continue.
-    #[command(after_help = examples!["holdfast service drain web web1", "holdfast service drain dns ns1 --deadline 5m"])]
+    #[command(after_help = examples!["holdfast service drain web web1", "holdfast service drain dns web2 --deadline 5m"])]
     Drain {
         /// The service's name.
         service: String,
@@ -81,10 +81,10 @@ pub(super) fn run(shards: &Shards, command: Command, screen: &mut Screen<'_>) ->
     match command {
         Command::List(view) => view.show(screen, |width| list(shards, &view, width)),
         Command::Add(service) => {
-            apply(socket, edit::add(&fetch(socket, false)?, &service)?, &service.options)
+            apply(socket, edit::add(&edit::fetch(socket)?, &service)?, &service.options)
         }
         Command::Remove { name, options } => {
-            apply(socket, edit::remove(&fetch(socket, false)?, &name)?, &options)
+            apply(socket, edit::remove(&edit::fetch(socket)?, &name)?, &options)
         }
         Command::Drain { service, target, deadline } => drain(service, target, true, deadline),
         Command::Undrain { service, target } => drain(service, target, false, None),

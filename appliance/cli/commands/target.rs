@@ -2,19 +2,19 @@
 
 mod drain;
 
-use super::service::references;
 use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::entries::{entry_of, fetch_entry, look_up, put, remove, set_others};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, dash, duration, files_written, shown_value};
 use crate::cli::request::{self, call, unexpected_response};
-use crate::cli::settings::{
-    ChangeOptions, entry_of, entry_or_new, fetch, fetch_entry, put, remove, seconds, set_others,
-};
+use crate::cli::settings::{ChangeOptions, seconds};
 use crate::cli::shards::{Row, Shards};
 use crate::common::pki::{self, PkiError};
 use crate::common::programs::examples;
+use crate::config::edit::Entry;
 use clap::{Args, Subcommand};
 use holdfast_api::{RequestKind, ResponseKind, Target, TargetListRequest, TargetSet};
+use holdfast_options::daemon::target;
 use serde_json::json;
 
 use std::collections::BTreeMap;
@@ -53,17 +53,19 @@ pub(super) enum TargetCommand {
     },
     /// Add or update a target on all members. Omitted options keep their values.
     #[command(after_help = examples![
-        "holdfast target add web3 192.0.2.13",
-        "holdfast target add web3 192.0.2.13 --weight 2 --delivery nat",
+        "holdfast target add web1 10.0.1.20 --delivery nat",
+        "holdfast target add web2 10.0.1.21 --delivery nat --weight 2",
     ])]
     Add(NewTarget),
     /// Remove a target from all members. Its flows move to other targets.
     ///
     /// The command refuses while a service lists the target.
-    #[command(after_help = examples!["holdfast target remove web3"])]
+    #[command(after_help = examples!["holdfast target remove web2"])]
     Remove {
         /// The target's name.
         name: String,
+        #[command(flatten)]
+        options: ChangeOptions,
     },
     /// Set a target's load-balancing weight, which is its share of new flows.
     #[command(after_help = examples!["holdfast target weight web1 3"])]
@@ -73,6 +75,8 @@ pub(super) enum TargetCommand {
         /// The new weight, from 1 to 100, relative to the other targets.
         #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
         weight: u32,
+        #[command(flatten)]
+        options: ChangeOptions,
     },
     /// Stop expecting the holdfast-target agent on a target, after you have uninstalled it.
     ///
@@ -121,6 +125,8 @@ pub(super) struct NewTarget {
     /// Set any other `[[target]]` option, such as `check=tcp:80`. May be repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
+    #[command(flatten)]
+    options: ChangeOptions,
 }
 
 /// Runs a `holdfast target` subcommand.
@@ -138,11 +144,10 @@ pub(super) fn run(shards: &Shards, command: TargetCommand, screen: &mut Screen<'
             request::command(socket, RequestKind::TargetSet(TargetSet { name, draining: false }))
         }
         TargetCommand::Add(target) => add_target(socket, &target),
-        TargetCommand::Remove { name } => {
-            references::require_unlisted_target(&fetch(socket, false)?, &name)?;
-            remove(socket, "target", &name, &ChangeOptions::default())
+        TargetCommand::Remove { name, options } => remove(socket, target::SECTION, &name, &options),
+        TargetCommand::Weight { name, weight, options } => {
+            set_weight(socket, &name, weight, &options)
         }
-        TargetCommand::Weight { name, weight } => set_weight(socket, &name, weight),
         TargetCommand::ForgetAgent { name } => {
             request::command(socket, RequestKind::ForgetAgent(holdfast_api::ForgetAgent { name }))
         }
@@ -166,27 +171,25 @@ fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
 }
 
 /// Adds or updates a target (backend server).
-fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
-    let (mut entry, read) = entry_or_new(socket, "target", &target.name)?;
-    entry.insert("address".to_owned(), target.address.to_string().into());
-    if let Some(weight) = target.weight {
-        entry.insert("weight".to_owned(), i64::from(weight).into());
-    }
-    if let Some(is_member) = target.default_service {
-        entry.insert("default_service".to_owned(), is_member.into());
-    }
-    let delivery = target.delivery.iter().map(|method| format!("delivery={method}"));
-    let others: Vec<String> = delivery.chain(target.others.iter().cloned()).collect();
-    set_others("target", &mut entry, &others)?;
-    put(socket, read, "target", &target.name, entry, &ChangeOptions::default())
+fn add_target(socket: &Path, new: &NewTarget) -> Outcome {
+    let (present, read) = look_up(socket, target::SECTION, &new.name)?;
+    let mut entry = present.unwrap_or_else(|| Entry::named(target::SECTION, &new.name));
+    entry.set(target::ADDRESS, new.address.to_string());
+    entry.update(target::WEIGHT, new.weight);
+    entry.update(target::DEFAULT_SERVICE, new.default_service);
+    entry.update(target::DELIVERY, new.delivery.as_deref());
+    set_others(&mut entry, &new.others)?;
+
+    put(socket, read, &entry, &new.options)
 }
 
 /// Sets a backend server's load-balancing weight.
-fn set_weight(socket: &Path, name: &str, weight: u32) -> Outcome {
-    let settings = fetch_entry(socket, "target", name)?;
-    let mut entry = entry_of(&settings, "target", name)?;
-    entry.insert("weight".to_owned(), i64::from(weight).into());
-    put(socket, settings.revision, "target", name, entry, &ChangeOptions::default())
+fn set_weight(socket: &Path, name: &str, weight: u32, options: &ChangeOptions) -> Outcome {
+    let settings = fetch_entry(socket, target::SECTION, name)?;
+    let mut entry = entry_of(&settings, target::SECTION, name)?;
+    entry.set(target::WEIGHT, weight);
+
+    put(socket, settings.revision, &entry, options)
 }
 
 /// Issues a backend server's certificate.

@@ -6,26 +6,25 @@
 mod profile;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::entries::{edit_request, entry_of, fetch_entry, is_applied, put, removal, texts};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, check_running, entry_of, fetch, fetch_entry, find, generate_password,
-    is_applied, preview, put, read_password, single_setting, text_of, to_toml,
+    ChangeOptions, change, check_running, fetch, find, generate_password, preview, read_password,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
-use crate::config::{only_line, shared};
+use crate::config::edit::{Entry, setting_name};
+use crate::config::only_line;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSettings, FailureCode, Intent, Settings};
 use holdfast_cluster::SettingMap;
 use holdfast_eap::normal_name;
+use holdfast_options::daemon::user::{GROUPS, PASSWORD, SECTION};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
 use zeroize::Zeroizing;
-
-const LIST: &str = "user";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
@@ -99,12 +98,15 @@ impl Devices {
         socket: &Path,
         read: u64,
         name: &str,
-        entry: Option<&Table>,
+        entry: Option<&Entry>,
         trial: &ChangeOptions,
     ) -> Outcome {
-        let setting = format!("{LIST}.{name}");
-        let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
-        let request = single_setting(Some(read), setting, entry.map(to_toml));
+        let setting = setting_name(SECTION, name);
+        let note = if entry.is_some() { setting } else { format!("remove {setting}") };
+        let request = edit_request(
+            read,
+            vec![entry.map_or_else(|| removal(SECTION, name), Entry::to_setting)],
+        );
         let request = ChangeSettings { spares_users: self.keep_connected, ..request };
         change(socket, request, trial, &note)
     }
@@ -140,36 +142,36 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
     match command {
         UserCommand::List(view) => view.show(screen, |width| list(socket, &view, width)),
         UserCommand::Remove { name, devices, trial } => {
-            let settings = fetch_entry(socket, LIST, &name)?;
+            let settings = fetch_entry(socket, SECTION, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
-            text_of(&settings, LIST, &name)?;
+            entry_of(&settings, SECTION, &name)?;
             devices.change(socket, settings.revision, &name, None, &trial)
         }
         UserCommand::Groups { name, groups, trial, .. } => {
-            let settings = fetch_entry(socket, LIST, &name)?;
+            let settings = fetch_entry(socket, SECTION, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
-            let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
-            put(socket, settings.revision, LIST, &name, entry, &trial)
+            let entry = with_groups(entry_of(&settings, SECTION, &name)?, groups);
+            put(socket, settings.revision, &entry, &trial)
         }
         UserCommand::Add { user, groups, connection, profile } => {
             let (name, trial) = (user.name.clone(), user.trial.clone());
-            let settings = find(socket, &[format!("{LIST}.{name}")])?;
+            let settings = find(socket, &[setting_name(SECTION, &name)])?;
             if let Some(name) = spelling(names(&settings), &name) {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
                     "use `holdfast user passwd` to change the password, or `holdfast client profile` for another profile",
                 ));
             }
-            let setting = format!("{LIST}.{name}");
+            let setting = setting_name(SECTION, &name);
             let request = |password: &str| {
-                let entry = to_toml(&new_entry(&name, groups.clone(), password));
+                let entry = new_entry(&name, groups.clone(), password);
                 let intent = Intent {
                     connection: connection.clone().unwrap_or_default(),
                     ..Intent::default()
                 };
                 ChangeSettings {
                     intent: Some(intent),
-                    ..single_setting(Some(settings.revision), setting.clone(), Some(entry))
+                    ..edit_request(settings.revision, vec![entry.to_setting()])
                 }
             };
 
@@ -186,11 +188,11 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
         }
         UserCommand::Passwd { user, devices } => {
             let (name, trial) = (user.name.clone(), user.trial.clone());
-            let settings = fetch_entry(socket, LIST, &name)?;
+            let settings = fetch_entry(socket, SECTION, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
-            let entry = entry_of(&settings, LIST, &name)?;
+            let mut entry = entry_of(&settings, SECTION, &name)?;
             let password = user.password()?;
-            let entry = with_password(entry, &password);
+            entry.set(PASSWORD, password.as_str());
             let answer = devices.change(socket, settings.revision, &name, Some(&entry), &trial)?;
             user.report(answer, &password)
         }
@@ -202,7 +204,7 @@ impl UserCommand {
     pub(super) fn is_added(&self, socket: &Path) -> Result<bool, Fault> {
         let Self::Add { user, groups, .. } = self else { return Ok(false) };
         let entry = new_entry(&user.name, groups.clone(), &user.password()?);
-        is_applied(socket, LIST, &user.name, &entry)
+        is_applied(socket, &entry)
     }
 }
 
@@ -210,9 +212,7 @@ impl UserCommand {
 pub(super) fn password_of(settings: &SettingMap, name: &str) -> Result<Zeroizing<String>, Fault> {
     let find = || {
         let name = spelling(settings.keys().filter_map(|it| it.strip_prefix("user.")), name)?;
-        let entry: Table =
-            shared::text_of(settings.get(&format!("{LIST}.{name}"))?).parse().ok()?;
-        only_line(entry.get("password")?.as_str()?.as_bytes()).ok()
+        only_line(Entry::stored(settings, SECTION, &name).text(PASSWORD)?.as_bytes()).ok()
     };
     find().ok_or_else(|| {
         let next_action = "use a name from `holdfast user list`, or omit --with-password";
@@ -220,13 +220,14 @@ pub(super) fn password_of(settings: &SettingMap, name: &str) -> Result<Zeroizing
     })
 }
 
-fn new_entry(name: &str, groups: Vec<String>, password: &str) -> Table {
-    let entry = Table::from_iter([("name".to_owned(), Value::from(name))]);
-    with_password(with_groups(entry, groups), password)
+fn new_entry(name: &str, groups: Vec<String>, password: &str) -> Entry {
+    let mut entry = Entry::named(SECTION, name);
+    entry.set(PASSWORD, password);
+    with_groups(entry, groups)
 }
 
 fn names(settings: &Settings) -> impl Iterator<Item = &str> {
-    settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
+    texts(settings, SECTION).map(|(name, _)| name)
 }
 
 /// Returns the configured VPN user name that matches `name`, ignoring case and any Windows domain.
@@ -239,22 +240,16 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
 
 /// Replaces the `groups` option in a VPN user's configuration. An empty list is left out, because
 /// cluster members that run an older release do not know the option.
-fn with_groups(mut entry: Table, groups: Vec<String>) -> Table {
-    entry.remove("groups");
-    entry.extend((!groups.is_empty()).then(|| ("groups".to_owned(), Value::from(groups))));
+fn with_groups(mut entry: Entry, groups: Vec<String>) -> Entry {
+    entry.remove(GROUPS);
+    entry.update(GROUPS, Some(groups).filter(|it| !it.is_empty()));
     entry
 }
 
 /// Returns the `groups` option from the TOML text of a VPN user's configuration entry.
 fn groups_in(text: &str) -> Vec<String> {
-    let groups = toml::from_str::<Table>(text).ok().and_then(|mut entry| entry.remove("groups"));
-    groups.and_then(|groups| groups.try_into().ok()).unwrap_or_default()
-}
-
-fn with_password(mut entry: Table, password: &str) -> Table {
-    entry.remove("password_digest");
-    entry.insert("password".to_owned(), Value::from(password));
-    entry
+    let Ok(entry) = Entry::parse(SECTION, text) else { return Vec::new() };
+    entry.items(GROUPS).iter().filter_map(|it| Some(it.as_str()?.to_owned())).collect()
 }
 
 impl UserArguments {
@@ -341,11 +336,11 @@ mod tests {
 
     #[test]
     fn user_groups_are_replaced_removed_and_listed() {
-        let entry: Table = toml::from_str("name = 'ann'\ngroups = ['old']").unwrap();
+        let entry = Entry::parse(SECTION, "name = 'ann'\ngroups = ['old']").unwrap();
         let groups = vec!["staff".to_owned(), "Domain Admins".to_owned()];
-        let text = with_groups(entry.clone(), groups.clone()).to_string();
+        let text = with_groups(entry.clone(), groups.clone()).to_setting().text.unwrap();
         assert_eq!(groups_in(&text), groups);
-        assert_eq!(with_groups(entry, Vec::new()).to_string(), "name = \"ann\"\n");
+        assert_eq!(with_groups(entry, Vec::new()).to_setting().text.unwrap(), "name = \"ann\"\n");
         let shown =
             table(&[UserRow { name: "ann".to_owned(), groups, connections: None }], Width::Any);
         assert!(shown.contains("GROUPS") && shown.contains("staff, Domain Admins"), "{shown}");

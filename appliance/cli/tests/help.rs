@@ -33,6 +33,13 @@ pub(super) fn full_name(command: &Command) -> &str {
     command.get_bin_name().unwrap_or_else(|| command.get_name())
 }
 
+/// Returns the command lines of a command's examples.
+fn examples(command: &Command) -> Vec<String> {
+    let examples = sections(command).into_iter().find(|(title, _)| title == "Examples");
+    let text = examples.map(|(_, lines)| lines.join("\n")).unwrap_or_default();
+    text.replace("\\\n", " ").lines().filter(|it| !it.starts_with('#')).map(str::to_owned).collect()
+}
+
 #[test]
 fn the_top_level_help_lists_every_visible_command_in_one_group() {
     let [program, ..] = programs();
@@ -76,12 +83,9 @@ fn every_command_has_an_example_and_every_example_parses() {
     for program in programs() {
         for command in with_subcommands(&program) {
             let name = full_name(command);
-            let examples = sections(command).into_iter().find(|(title, _)| title == "Examples");
-            let text = examples.map(|(_, lines)| lines.join("\n")).unwrap_or_default();
-            let text = text.replace("\\\n", " ");
-            let lines: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+            let lines = examples(command);
             assert!(command.has_subcommands() || !lines.is_empty(), "{name} has no example");
-            for line in lines {
+            for line in &lines {
                 assert!(line.starts_with(name), "{name}: {line}");
                 if let Err(error) = program.clone().try_get_matches_from(typed(line)) {
                     panic!("{line}\n{error}");
@@ -89,6 +93,24 @@ fn every_command_has_an_example_and_every_example_parses() {
             }
         }
     }
+}
+
+#[test]
+fn every_command_that_changes_the_configuration_has_a_dry_run_and_takes_consent() {
+    let others = ["config apply", "config reload", "config rollback", "cluster invite"];
+    let [program, ..] = programs();
+    let mut checked = Vec::new();
+    for command in with_subcommands(&program).into_iter().filter(|it| !it.has_subcommands()) {
+        let name = full_name(command).trim_start_matches("holdfast ");
+        let has = |flag| command.get_arguments().any(|it| it.get_long() == Some(flag));
+        let example = Arguments::parse_from(typed(&examples(command)[0]));
+
+        if example.is_edit() || others.contains(&name) || has("confirm-within") {
+            assert_eq!(["dry-run", "strict", "accept"].map(has), [true; 3], "{name}");
+            checked.push(name);
+        }
+    }
+    assert!(others.iter().chain(&["credential renew"]).all(|it| checked.contains(it)));
 }
 
 #[test]

@@ -6,7 +6,9 @@ use super::token::{Token, digest_of, name_of};
 use super::{Grant, JoinError, Request, Response};
 use crate::common::{durable, pki, systemctl};
 use crate::config::Problem;
+use crate::config::edit::Editor;
 use clap::Args;
+use holdfast_options::daemon::cluster;
 use holdfast_pki::ItemKind;
 use rcgen::KeyPair;
 use std::fs::{self, DirBuilder};
@@ -14,7 +16,7 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
+use toml::Value;
 use zeroize::Zeroizing;
 
 /// The maximum length of a token or an answer that is read from standard input.
@@ -46,40 +48,12 @@ fn parse_option(text: &str) -> Result<(String, String, Value), String> {
     Ok((section.to_owned(), option.to_owned(), value))
 }
 
-/// A configuration file that is being put together.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Draft(pub(crate) Table);
-
-impl Draft {
-    pub(crate) fn get(&self, section: &str, option: &str) -> Option<&Value> {
-        self.0.get(section)?.get(option)
-    }
-
-    pub(crate) fn set(&mut self, section: &str, option: &str, value: impl Into<Value>) {
-        if let Value::Table(options) = self.0.entry(section).or_insert_with(|| Table::new().into())
-        {
-            options.insert(option.to_owned(), value.into());
-        }
-    }
-
-    pub(crate) fn remove(&mut self, section: &str, option: &str) -> Option<Value> {
-        self.0.get_mut(section)?.as_table_mut()?.remove(option)
-    }
-
-    /// Names the certificate files that [`Joiner::install`] writes for `stem`.
-    pub(crate) fn set_credentials(&mut self, stem: &str) {
-        self.set("cluster", "ca", "ca.pem");
-        self.set("cluster", "certificate", format!("{stem}.pem"));
-        self.set("cluster", "key", format!("{stem}.key"));
-    }
-
-    /// Returns the file's text, which starts with the sections in `order`.
-    pub(crate) fn render(&self, order: &[&str]) -> String {
-        let mut sections: Vec<_> = self.0.clone().into_iter().collect();
-        sections
-            .sort_by_key(|(name, _)| order.iter().position(|it| it == name).unwrap_or(order.len()));
-        sections.into_iter().map(|it| format!("\n{}", Table::from_iter([it]))).collect()
-    }
+/// Names the certificate files that [`Joiner::install`] writes for `stem`. An agent's file has the
+/// same options as a member's.
+pub(crate) fn set_credentials(file: &mut Editor, stem: &str) {
+    file.set(cluster::SECTION, cluster::CA, "ca.pem");
+    file.set(cluster::SECTION, cluster::CERTIFICATE, format!("{stem}.pem"));
+    file.set(cluster::SECTION, cluster::KEY, format!("{stem}.key"));
 }
 
 /// Returns the error for a configuration that this machine cannot use.
@@ -137,9 +111,9 @@ impl<'a> Joiner<'a> {
     }
 
     /// Applies the options that the operator gave with `--set`.
-    pub(crate) fn apply_options(&self, draft: &mut Draft) {
+    pub(crate) fn apply_options(&self, draft: &mut Editor) {
         for (section, option, value) in &self.options.set {
-            draft.set(section, option, value.clone());
+            draft.set_named(section, option, value.clone());
         }
     }
 
@@ -314,13 +288,13 @@ mod tests {
 
     #[test]
     fn value_of_set_is_toml_or_else_text_and_cannot_add_a_section() {
-        let mut draft = Draft::default();
+        let mut draft = Editor::default();
         for word in ["dpdk.cpus=[2]", "inside.address=10.0.0.1", "log.level=a\"\n[member]\nid=1"] {
             let (section, option, value) = parse_option(word).unwrap();
-            draft.set(&section, &option, value);
+            draft.set_named(&section, &option, value);
         }
-        let file: Table = draft.render(&["log"]).parse().unwrap();
-        assert_eq!((&file, file.len()), (&draft.0, 3));
+        let file: toml::Table = draft.render(&[]).parse().unwrap();
+        assert_eq!((&file, file.len()), (draft.sections(), 3));
         assert!(file["dpdk"]["cpus"].is_array() && file["inside"]["address"].is_str());
         assert!(parse_option("level=debug").is_err());
     }

@@ -26,6 +26,8 @@ pub(crate) const CERTIFICATE_DAYS: i64 = 820;
 const RENEWAL_DAYS: i64 = 90;
 /// The setting that holds the gateway's certificate.
 pub(crate) const SETTING: &str = "credential.gateway";
+/// The name of that credential.
+pub(crate) const NAME: &str = "gateway";
 const CA_NAME_PREFIX: &str = "Holdfast CA for ";
 /// The only mail domain that the CA may certify. It is reserved, and so nobody's (RFC 2606).
 const MAIL_DOMAIN: &str = "invalid";

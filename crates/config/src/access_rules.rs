@@ -38,6 +38,7 @@ pub(super) fn service_names(services: &[ServiceConfig]) -> BTreeSet<&str> {
 /// `None` if an error in a service has been reported.
 pub(super) fn read(
     s: &Section<'_, '_>,
+    connection: &str,
     services: Option<&BTreeSet<&str>>,
 ) -> Option<Arc<[AccessRule]>> {
     let At { value: entries, offset } =
@@ -57,8 +58,9 @@ pub(super) fn read(
                 rules.push(rule(service_id(&name)));
             }
             Entry::Service { name, .. } => {
-                let what =
-                    format!("allow lists {name:?}, but there is no [[service]] with that name");
+                let what = format!(
+                    "connection {connection:?}: allow lists {name:?}, but there is no [[service]] with that name"
+                );
                 let remedy = match name.to_ascii_lowercase().as_str() {
                     "all" | "any" => "write \"0.0.0.0/0\" and \"::/0\" for all destinations",
                     "deny" => "add what to deny to the same entry, as in \"deny 10.0.0.0/8\"",

@@ -25,7 +25,7 @@ pub use entry::{check_token_entry, option_at_fault};
 pub use file_names::refuse_file_names;
 pub(crate) use own_sections::COPY as OWN_SECTIONS_FILE;
 pub use reader::{Reader, changed_peers};
-pub use spelling::{set_options, shown_name, to_released_spelling};
+pub use spelling::{shown_name, to_released_spelling};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::machine::Machine;
@@ -414,7 +414,10 @@ fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
 }
 
 /// Returns the settings of a configuration section or list, sorted by their position (rank).
-fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str), &'a Setting> {
+pub(super) fn of_kind<'a>(
+    settings: &'a SettingMap,
+    kind: &str,
+) -> BTreeMap<(u64, &'a str), &'a Setting> {
     let entries = settings.iter().filter_map(|(name, setting)| {
         let (found, rest) = name.split_once('.')?;
         (found == kind).then_some(((setting.rank(), rest), setting))
@@ -471,7 +474,11 @@ pub(super) fn line(key: String, value: Value) -> Zeroizing<String> {
 
 /// Replaces the file paths in a configuration entry with the files' contents: pre-shared keys byte
 /// for byte, passwords as text, and certificates as PEM.
-pub(super) fn embed_files(list: &Section, entry: &mut Table, directory: &Path) -> Result<(), String> {
+pub(super) fn embed_files(
+    list: &Section,
+    entry: &mut Table,
+    directory: &Path,
+) -> Result<(), String> {
     super::certificates::embed_files(entry, directory)?;
     for option in list.options {
         let Content::FileOf(inline) = option.content else { continue };

@@ -2,6 +2,7 @@
 //! `./scripts/test sites` adds systemd and a VPN client.
 #![allow(clippy::unwrap_used, reason = "a test's helper fails its test")]
 
+mod edits;
 mod old_backup;
 
 use holdfast_testbed::namespace::Namespace;

@@ -1,20 +1,22 @@
 //! Gives a floating address to a gateway that would otherwise use its machine's own address.
 
-use crate::cli::answer::Fault;
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::entries::{edit_request, entries_of, option_of};
 use crate::cli::host_setup::network::{HostNetwork, Uplink, is_routable};
 use crate::cli::host_setup::sharing::{HOOKS_DIRECTORY, missing_hook};
 use crate::cli::render::escape;
 use crate::cli::request::status;
-use crate::cli::settings::{ChangeOptions, change, entry_of, find, text_of};
+use crate::cli::settings::{ChangeOptions, change, find};
 use crate::common::joining::machine::ask;
 use crate::common::systemctl::enable_and_start;
 use crate::config::Config;
+use crate::config::edit::{Entry, option_setting, setting_name};
 use clap::{Args, ValueEnum};
-use holdfast_api::{ChangeSettings, Setting};
+use holdfast_options::Declaration;
 use holdfast_options::daemon::later::MACHINE;
-use holdfast_options::stored;
+use holdfast_options::daemon::{addresses, nat, pool};
 use std::fs::DirBuilder;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -105,37 +107,33 @@ pub(in crate::cli) fn start_hooks(config: &Path) -> Result<(), String> {
 }
 
 /// Replaces the common address with a floating address if it is this member's own. `path` is the
-/// member's file. Without `is_needed`, only the command line can ask for that. Returns notes for
-/// the operator.
+/// member's file. Without `is_needed`, only the command line can ask for that. Returns the answer
+/// of the change, if one is needed.
 pub(super) fn ensure(
     options: &FloatingOptions,
     is_needed: bool,
     path: &Path,
     config: &Config,
-) -> Result<Vec<String>, Fault> {
+    change_options: &ChangeOptions,
+) -> Result<Option<Answer>, Fault> {
     let port = config.traffic.as_ref().map(|it| &it.outside);
     let own = port.and_then(|it| it.shared_interface().zip(it.address));
     if !options.is_given() && (own.is_none() || !is_needed) {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let socket = &config.member.socket;
-    let settings = find(socket, &["addresses.", "nat.", "pool."].map(str::to_owned))?;
-    let read_revision = Some(settings.revision);
+    let sections = [addresses::SECTION, nat::SECTION, pool::SECTION];
+    let settings = find(socket, &sections.map(|it| setting_name(it, "")))?;
     let value =
-        |name| Some(entry_of(&settings, "addresses", name).ok()?.get(name)?.as_str()?.to_owned());
-    let common = value("common").and_then(|text| match text.as_str() {
+        |option| option_of(&settings, addresses::SECTION, option).text(option).map(str::to_owned);
+    let common = value(addresses::COMMON).and_then(|text| match text.as_str() {
         MACHINE => own.map(|it| it.1),
         _ => text.parse().ok().map(|it| config.machine.follow(it)),
     });
     // Only a single member can follow its machine in these options.
-    let of_pools = settings.settings.iter().filter(|it| it.name.starts_with("pool."));
-    let words = of_pools
-        .flat_map(|it| stored::parse(it.text.as_deref().unwrap_or_default()))
-        .flat_map(|it| it.strings());
-    if let Some(old) = words
-        .filter_map(|it| it.parse().ok())
-        .find(|it| config.machine.follow_servers(&[*it]) != [*it])
-    {
+    let pools = entries_of(&settings, pool::SECTION)?;
+    let mut servers = pools.iter().flat_map(|it| parsed::<IpAddr>(it, pool::DNS));
+    if let Some(old) = servers.find(|it| config.machine.follow_servers(&[*it]) != [*it]) {
         return Err(Fault::failure(
             format_args!(
                 "a pool still names the DNS server {old}, from before this machine was renumbered"
@@ -146,27 +144,24 @@ pub(super) fn ensure(
             ),
         ));
     }
-    let was_moved_by = MovedBy::of_option(value("moved_by"));
+    let was_moved_by = MovedBy::of_option(value(addresses::MOVED_BY));
     let mut moved_by = options.moved_by.unwrap_or(was_moved_by);
     // A wrong address can be corrected until a second member depends on it.
     let is_correction =
         options.floating.is_some_and(|it| Some(it) != common || moved_by != was_moved_by)
-            && value("inside").is_none()
+            && value(addresses::INSIDE).is_none()
             && status(socket)?.cluster.is_some_and(|it| it.members.len() == 1);
     let Some((interface, own)) = own.filter(|it| Some(it.1) == common || is_correction) else {
         if options.floating.is_none_or(|it| Some(it) == common) && moved_by == was_moved_by {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         return Err(Fault::usage(
             "the cluster already has a floating address, which this command does not change",
             "omit --floating and --moved-by; to change them, edit [addresses] with `holdfast config apply FILE`",
         ));
     };
-    let listed = stored::parse(text_of(&settings, "nat", "addresses").unwrap_or_default());
-    if listed
-        .flat_map(|it| it.strings())
-        .any(|it| it.parse().is_ok_and(|it| config.machine.follow(it) == own))
-    {
+    let listed = option_of(&settings, nat::SECTION, nat::ADDRESSES);
+    if parsed(&listed, nat::ADDRESSES).any(|it| config.machine.follow(it) == own) {
         return Err(Fault::failure(
             format_args!("nat.addresses lists {own}, which cannot move to another member"),
             "remove that address or the whole option, and invite again",
@@ -194,27 +189,32 @@ pub(super) fn ensure(
     if let Some(finding) = missing_hook(path).filter(|_| moved_by == MovedBy::Hook) {
         return Err(Fault::failure(escape(&finding.what), finding.remedy));
     }
-    let setting = |name: &str, value: Option<String>| Setting {
-        name: format!("addresses.{name}"),
-        rank: 0,
-        text: value.map(|it| format!("{name} = \"{it}\"\n")),
-    };
-    let mut settings = vec![setting("common", Some(address.to_string()))];
+
+    let mut edits =
+        vec![option_setting(addresses::SECTION, addresses::COMMON, Some(address.to_string()))];
     if moved_by != was_moved_by {
-        settings.push(setting("moved_by", moved_by.option().map(str::to_owned)));
+        edits.push(option_setting(addresses::SECTION, addresses::MOVED_BY, moved_by.option()));
     }
-    let request = ChangeSettings { settings, read_revision, ..ChangeSettings::default() };
     let previous = common.unwrap_or(own);
     let prefix = if previous == own { "" } else { "corrected " };
     let note = format!("{prefix}floating address {address}");
-    change(socket, request, &ChangeOptions::default(), &note)?;
-    Ok(vec![
+    let mut answer = change(socket, edit_request(settings.revision, edits), change_options, &note)?;
+    if change_options.dry_run {
+        return Ok(Some(answer));
+    }
+
+    answer.notes.extend([
         format!(
             "the floating address is now {address}; make the gateway's public name or address lead there instead of to {previous}, and remove any AAAA record of this machine from that name"
         ),
         "tunnels stay up, but the flows that are open now will end when another member takes over"
             .to_owned(),
-    ])
+    ]);
+    Ok(Some(answer))
+}
+
+fn parsed<T: std::str::FromStr>(entry: &Entry, option: &Declaration) -> impl Iterator<Item = T> {
+    entry.items(option).iter().filter_map(|it| it.as_str()?.parse().ok())
 }
 
 fn ask_address(own: Ipv4Addr) -> Result<Ipv4Addr, Fault> {

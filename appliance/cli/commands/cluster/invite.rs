@@ -2,11 +2,11 @@
 
 use super::accept::Sponsor;
 use super::floating::{self, FloatingOptions};
-use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::answer::{Answer, Fault, Outcome, config_error};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::lists::Screen;
 use crate::cli::render;
-use crate::cli::settings::seconds;
+use crate::cli::settings::{LastingChange, seconds};
 use crate::common::audit::Caller;
 use crate::common::joining::client::{Client, RETRY_PAUSE, unexpected};
 use crate::common::joining::machine::names_beside;
@@ -14,7 +14,7 @@ use crate::common::joining::token::{Secret, Token, digest_of, name_of};
 use crate::common::joining::{Invite, Request, Response};
 use crate::common::own_file;
 use crate::common::pki::{self, CaKey, Holder};
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use clap::Args;
 use holdfast_api::FailureCode;
 use serde_json::json;
@@ -48,6 +48,8 @@ pub(crate) struct InviteArguments {
     /// This member's configuration file, which names the CA and the other members.
     #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
     config: PathBuf,
+    #[command(flatten)]
+    change: LastingChange,
 }
 
 fn member_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -65,15 +67,15 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
              beside this member's ca.pem, and run the command as root",
         )
     })?;
-    if let Some(config) = &config {
-        let is_needed = !arguments.witness && arguments.target.is_none();
-        for note in floating::ensure(&arguments.floating, is_needed, &arguments.config, config)? {
-            let _closed = writeln!(screen.stderr, "holdfast: {note}");
-        }
-    } else if arguments.floating.is_given() {
-        let message = "--floating and --moved-by work only on a member";
-        return Err(Fault::usage(message, "run the command on the first member, without --at"));
+
+    let floated = ensure_floating(arguments, config.as_ref())?;
+    if arguments.change.dry_run {
+        return dry_run(floated);
     }
+    for note in floated.iter().flat_map(|it| &it.notes) {
+        let _closed = writeln!(screen.stderr, "holdfast: {note}");
+    }
+
     let mut secret = Secret::default();
     getrandom::fill(&mut secret).map_err(|error| Fault::failure(error, "try again"))?;
     let digest = digest_of(&secret);
@@ -155,6 +157,35 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
     Ok(Answer { text: String::new(), json: String::new(), notes, ..answer })
 }
 
+/// Gives the cluster a floating address if it needs one, and returns the answer of that change.
+fn ensure_floating(
+    arguments: &InviteArguments,
+    config: Option<&Config>,
+) -> Result<Option<Answer>, Fault> {
+    let InviteArguments { floating, config: path, change, .. } = arguments;
+    let is_needed = !arguments.witness && arguments.target.is_none();
+    match config {
+        Some(config) => floating::ensure(floating, is_needed, path, config, &change.options()),
+        None if floating.is_given() => Err(Fault::usage(
+            "--floating and --moved-by work only on a member",
+            "run the command on the first member, without --at",
+        )),
+        None => Ok(None),
+    }
+}
+
+fn dry_run(floated: Option<Answer>) -> Outcome {
+    let mut answer = match floated {
+        Some(answer) => answer,
+        None => Answer::new(
+            "Dry run: the configuration needs no change.".to_owned(),
+            &json!({ "changed": false, "dry_run": true }),
+        )?,
+    };
+    answer.text += "\nNo invitation was requested.";
+    Ok(answer)
+}
+
 /// Returns the path of the CA's certificate, the addresses of the members to ask, and the
 /// configuration if this machine is a member.
 fn locate(
@@ -165,6 +196,9 @@ fn locate(
         return Ok((ca, arguments.at.clone(), None));
     }
     let config = Config::load_own(&arguments.config).map_err(|error| {
+        if matches!(error, ConfigError::Invalid { .. }) {
+            return config_error(&error);
+        }
         Fault::failure(
             error,
             "on a member, run this command as root; on another machine, give --dir DIR --at MEMBER_ADDRESS",

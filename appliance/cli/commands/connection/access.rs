@@ -2,8 +2,9 @@
 //! of `holdfast connection add` and as columns of `holdfast connection list`.
 
 use crate::cli::render::Column;
+use crate::config::edit::Entry;
 use clap::{Args, ValueEnum};
-use toml::Table;
+use holdfast_options::daemon::connection;
 
 #[derive(Debug, Args)]
 pub(super) struct AccessArguments {
@@ -49,19 +50,17 @@ enum List {
 impl AccessArguments {
     /// Writes the access rules, address mappings, user groups and allowed source addresses from the
     /// command line into a VPN connection's configuration, and removes those named by `--clear`.
-    pub(super) fn apply(&self, entry: &mut Table) {
-        if let Some(is_on) = self.source_nat {
-            entry.insert("source_nat".to_owned(), is_on.into());
-        }
+    pub(super) fn apply(&self, entry: &mut Entry) {
+        entry.update(connection::SOURCE_NAT, self.source_nat);
         for (list, option, values) in [
-            (List::Allow, "allow", &self.allow),
-            (List::MapRemote, "map_remote", &self.map_remote),
-            (List::MapLocal, "map_local", &self.map_local),
-            (List::Group, "groups", &self.group),
-            (List::AllowedSource, "allowed_sources", &self.allowed_source),
+            (List::Allow, connection::ALLOW, &self.allow),
+            (List::MapRemote, connection::MAP_REMOTE, &self.map_remote),
+            (List::MapLocal, connection::MAP_LOCAL, &self.map_local),
+            (List::Group, connection::GROUPS, &self.group),
+            (List::AllowedSource, connection::ALLOWED_SOURCES, &self.allowed_source),
         ] {
             if !values.is_empty() {
-                entry.insert(option.to_owned(), values.clone().into());
+                entry.set(option, values.clone());
             } else if self.clear.contains(&list) {
                 entry.remove(option);
             }
@@ -71,8 +70,7 @@ impl AccessArguments {
 
 /// The access rules, address mappings, user groups and allowed source addresses that are configured
 /// for one VPN connection.
-#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-#[serde(default)]
+#[derive(Debug, Default, serde::Serialize)]
 pub(in crate::cli) struct Access {
     /// The services and networks that a VPN connection's peers may reach, or `None` if they may
     /// reach everything within their traffic selectors.
@@ -86,10 +84,22 @@ pub(in crate::cli) struct Access {
 }
 
 impl Access {
-    /// Parses the access rules, address mappings, user groups and allowed source addresses from a
-    /// VPN connection's TOML configuration.
-    pub(super) fn of(setting: &str) -> Self {
-        toml::from_str(setting).unwrap_or_default()
+    pub(super) fn of(entry: &Entry) -> Self {
+        let list = |option| {
+            entry
+                .items(option)
+                .iter()
+                .filter_map(|it| Some(it.as_str()?.to_owned()))
+                .collect::<Vec<_>>()
+        };
+        Self {
+            allow: entry.has(connection::ALLOW).then(|| list(connection::ALLOW)),
+            map_remote: list(connection::MAP_REMOTE),
+            map_local: list(connection::MAP_LOCAL),
+            source_nat: entry.get(connection::SOURCE_NAT).cloned(),
+            groups: list(connection::GROUPS),
+            allowed_sources: list(connection::ALLOWED_SOURCES),
+        }
     }
 }
 
@@ -128,29 +138,34 @@ mod tests {
         access: AccessArguments,
     }
 
+    fn parsed(text: &str) -> Entry {
+        Entry::parse(connection::SECTION, text).unwrap()
+    }
+
     #[test]
     fn cli_access_flags_replace_or_clear_one_list_of_a_vpn_connection_and_keep_the_others() {
         let present = "allow = ['a']\ngroups = ['staff']\nallowed_sources = ['203.0.113.9']";
-        let mut entry: Table = toml::from_str(present).unwrap();
+        let mut entry = parsed(present);
         let words =
             ["add", "--allow", "web", "--allow", "10.0.0.0/8 tcp:22,80", "--clear", "group"];
         Flags::parse_from(words).access.apply(&mut entry);
         let expected = "allow = ['web', '10.0.0.0/8 tcp:22,80']\nallowed_sources = ['203.0.113.9']";
-        assert_eq!(entry, toml::from_str::<Table>(expected).unwrap());
+        assert_eq!(entry.to_setting(), parsed(expected).to_setting());
     }
 
     #[test]
     fn nat_flags_are_stored_and_listed() {
-        let (mut entry, map) = (Table::new(), "10.0.0.1 -> 10.1.0.1");
+        let (mut entry, map) = (parsed(""), "10.0.0.1 -> 10.1.0.1");
         let words = ["add", "--source-nat", "true", "--map-local", map];
         Flags::parse_from(words).access.apply(&mut entry);
-        let access = Access::of(&entry.to_string());
+        let access = Access::of(&entry);
         assert_eq!(COLUMNS.map(|(_, cell)| cell(&access)), ["", "", "", map, "yes", ""]);
     }
 
     #[test]
     fn vpn_connection_table_shows_access_rule_and_user_group_columns_only_if_in_use() {
-        let row = |text| ConnectionRow { access: Access::of(text), ..ConnectionRow::default() };
+        let row =
+            |text| ConnectionRow { access: Access::of(&parsed(text)), ..ConnectionRow::default() };
         let rows = [row("name = 'a'\nallow = ['web', 'dns']"), row("allow = []"), row("")];
         let rows: Vec<_> = crate::cli::shards::Row::all(None, rows).collect();
         let table = connections(&rows, Width::Any);

@@ -8,18 +8,14 @@
 //! digests.
 
 use crate::cli::answer::{Fault, Outcome};
+use crate::cli::entries::{entry_of, fetch_entry, is_applied, put};
 use crate::cli::render::shell_word;
-use crate::cli::request::unexpected_response;
-use crate::cli::settings::{ChangeOptions, entry_of, fetch_entry, is_applied, put, read_key};
+use crate::cli::settings::{ChangeOptions, read_key};
+use crate::config::edit::Entry;
 use clap::Args;
 use holdfast_api::FailureCode;
+use holdfast_options::daemon::connection::{PREVIOUS_PSK, PSK, PSK_HEX, SECTION};
 use std::path::{Path, PathBuf};
-use toml::Table;
-
-/// The configuration options that hold the digests of an IKE connection's current and previous
-/// pre-shared keys.
-const CURRENT_DIGEST: &str = "psk_digest";
-const PREVIOUS_DIGEST: &str = "former_psk_digest";
 
 #[derive(Debug, Args)]
 pub(crate) struct KeyArguments {
@@ -39,7 +35,7 @@ pub(crate) struct KeyArguments {
 pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
-    let settings = fetch_entry(socket, "connection", name)?;
+    let settings = fetch_entry(socket, SECTION, name)?;
     if settings.revision == 0 {
         return Err(Fault::of(
             FailureCode::ConfigUnavailable,
@@ -47,45 +43,42 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
             "run `holdfast status` to see what differs",
         ));
     }
-    let present = entry_of(&settings, "connection", name)?;
-    let store = |entry| put(socket, settings.revision, "connection", name, entry, trial);
-    let Some(key) = key else {
-        return store(without_previous(present));
-    };
-    let key = hex::encode(key);
-    let replaced = with_key(present.clone(), &key);
-    if *forget_former {
-        return store(without_previous(replaced));
+    let present = entry_of(&settings, SECTION, name)?;
+    if key.is_some() && !present.has(PSK) {
+        return Err(Fault::failure(
+            format_args!("connection {name:?} has no pre-shared key to rotate"),
+            "use `holdfast user passwd` for a password, or `holdfast credential` for a certificate",
+        ));
     }
+
+    let store = |entry: &Entry| put(socket, settings.revision, entry, trial);
+    let mut replaced = present.clone();
+    replaced.update(PSK_HEX, key.as_ref().map(hex::encode));
+    let Some(key) = key.filter(|_| !forget_former) else {
+        replaced.remove(PREVIOUS_PSK);
+        return store(&replaced);
+    };
     // Running the command twice with the same key must not drop the previous key, which peers still
     // use.
-    if is_applied(socket, "connection", name, &replaced)? {
-        return store(replaced);
+    if is_applied(socket, &replaced)? {
+        return store(&replaced);
     }
-    let mut answer = store(rotate_key(present, name, &key)?)?;
-    let note = "the previous key stays valid; once all peers use the new key, run:";
-    answer
-        .notes
-        .push(format!("{note} holdfast connection key {} --forget-previous", shell_word(name)));
+
+    let mut answer = store(&rotate_key(present, &key)?)?;
+    if !trial.dry_run {
+        let note = "the previous key stays valid; once all peers use the new key, run:";
+        answer
+            .notes
+            .push(format!("{note} holdfast connection key {} --forget-previous", shell_word(name)));
+    }
     Ok(answer)
-}
-
-/// Returns an IKE connection's configuration with its current pre-shared key replaced by `key`.
-pub(super) fn with_key(mut entry: Table, key: &str) -> Table {
-    entry.remove(CURRENT_DIGEST);
-    entry.insert("psk_octets".to_owned(), key.into());
-    entry
-}
-
-fn without_previous(mut entry: Table) -> Table {
-    entry.remove(PREVIOUS_DIGEST);
-    entry
 }
 
 /// Returns an IKE connection's configuration with `key` as its current pre-shared key and the old
 /// key as its previous key. Fails if it already has a previous key.
-fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
-    if entry.contains_key(PREVIOUS_DIGEST) {
+fn rotate_key(mut entry: Entry, key: &[u8]) -> Result<Entry, Fault> {
+    if entry.has(PREVIOUS_PSK) {
+        let name = entry.name();
         let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
         return Err(Fault::usage(
             format!(
@@ -94,9 +87,9 @@ fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
             format!("once all peers use the current key, run: {command}"),
         ));
     }
-    let present = entry.get(CURRENT_DIGEST).cloned().ok_or_else(unexpected_response)?;
-    let mut entry = with_key(entry, key);
-    entry.insert(PREVIOUS_DIGEST.to_owned(), present);
+
+    entry.move_digest(PSK, PREVIOUS_PSK);
+    entry.set(PSK_HEX, hex::encode(key));
     Ok(entry)
 }
 
@@ -107,15 +100,15 @@ mod tests {
 
     #[test]
     fn psk_rotation_keeps_the_previous_key_and_refuses_to_overwrite_it() {
-        let entry: Table = toml::from_str("name = \"road\"\npsk_digest = \"aa\"\n").unwrap();
-        let changed = rotate_key(entry, "road", "0102").unwrap();
+        let entry = Entry::parse(SECTION, "name = \"road\"\npsk_digest = \"aa\"\n").unwrap();
+        let changed = rotate_key(entry, &[1, 2]).unwrap();
         let expected = "former_psk_digest = \"aa\"\nname = \"road\"\npsk_octets = \"0102\"\n";
-        assert_eq!(toml::to_string(&changed).unwrap(), expected);
+        assert_eq!(changed.to_setting().text.unwrap(), expected);
 
         let shown = expected.replace("psk_octets = \"0102\"", "psk_digest = \"bb\"");
-        let shown: Table = toml::from_str(&shown).unwrap();
-        assert_eq!(rotate_key(shown.clone(), "road", "03").unwrap_err().exit, Exit::Usage);
-        let rest = without_previous(shown);
-        assert_eq!(toml::to_string(&rest).unwrap(), "name = \"road\"\npsk_digest = \"bb\"\n");
+        let mut shown = Entry::parse(SECTION, &shown).unwrap();
+        assert_eq!(rotate_key(shown.clone(), &[3]).unwrap_err().exit, Exit::Usage);
+        shown.remove(PREVIOUS_PSK);
+        assert_eq!(shown.to_setting().text.unwrap(), "name = \"road\"\npsk_digest = \"bb\"\n");
     }
 }

@@ -32,18 +32,32 @@ pub(in crate::cli) fn lock(config: &Path) -> Result<File, Fault> {
 
 /// Makes sure that the key of the CA in `chain` is beside `config`.
 pub(in crate::cli) fn ensure(socket: &Path, config: &Path, chain: &str) -> Result<(), Fault> {
+    obtain(socket, config, chain, true).map(drop)
+}
+
+/// Returns the key of the CA in `chain`. With `keeps`, a key from another member is also written.
+pub(super) fn obtain(
+    socket: &Path,
+    config: &Path,
+    chain: &str,
+    keeps: bool,
+) -> Result<Zeroizing<String>, Fault> {
     let (file, pin) = (config.with_file_name(gateway_ca::KEY_FILE), gateway_ca::ca_pin(chain));
-    if pin.is_some_and(|pin| gateway_ca::read_key(&file, pin).is_some()) {
-        return Ok(());
+    if let Some(key) = pin.and_then(|pin| gateway_ca::read_key(&file, pin)) {
+        return Ok(key);
     }
+
     let key = pin.and_then(|pin| fetch(socket, config, pin)).ok_or_else(|| {
-        Fault::failure(
+Fault::failure(
             "no member that answers has the current gateway-ca.key, or the certificate in use is from another CA",
             "start a member that has that file, or copy it here; if it is lost, run `holdfast credential renew --new-ca`; \
              install a certificate from another CA with `holdfast credential replace`",
         )
     })?;
-    super::write(&file, &key)
+    if keeps {
+        super::write(&file, &key)?;
+    }
+    Ok(key)
 }
 
 fn fetch(socket: &Path, config: &Path, pin: Pin) -> Option<Zeroizing<String>> {

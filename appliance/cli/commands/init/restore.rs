@@ -5,20 +5,21 @@
 
 use super::{InitArguments, choose, floating};
 use crate::cli::answer::Fault;
-use crate::cli::backup::{Backup, FURTHER_ADDRESSES, address_option, options_of};
+use crate::cli::backup::{Backup, FURTHER_ADDRESSES};
 use crate::cli::bootstrap::RemoteAccess;
 use crate::cli::commands::cluster::floating::MovedBy;
 use crate::cli::host_setup::network::{HostNetwork, Uplink};
 use crate::cli::render::escape;
-use crate::common::joining::machine::Draft;
 use crate::common::pki::gateway_ca;
 use crate::common::plural::counted;
 use crate::common::socket_access::find_group;
 use crate::config::Prefix;
-use crate::config::shared::{self, shown_name, text_of};
+use crate::config::edit::{Editor, Entry};
+use crate::config::shared::{shown_name, text_of};
 use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::later::MACHINE;
-use holdfast_options::stored;
+use holdfast_options::daemon::{addresses, credential, ike, member, nat, pool, targets};
+use holdfast_options::{Declaration, Section, stored};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use toml::Value;
@@ -57,14 +58,13 @@ pub(super) fn prepare(
         )
     })?;
     notes.extend(backup.refresh(Some(&arguments.config)));
-    let credential = options_of(&backup.settings, gateway_ca::SETTING);
-    let certified =
-        credential.get("certificate").and_then(|it| gateway_ca::public_name(it.as_str()?));
+    let credential = Entry::stored(&backup.settings, credential::SECTION, gateway_ca::NAME);
+    let certified = credential.text(credential::CERTIFICATE).and_then(gateway_ca::public_name);
     if certified.is_some() && !backup.files.contains_key(gateway_ca::KEY_FILE) {
         notes.push("the file lacks gateway-ca.key; copy that key beside the configuration file, or the certificate cannot be renewed".to_owned());
     }
-    let identity = options_of(&backup.settings, "ike.local_id");
-    let identity = identity.values().find_map(|it| it.get(0).unwrap_or(it).as_str());
+    let identities = saved(&backup, ike::SECTION, ike::LOCAL_ID);
+    let identity = identities.as_ref().and_then(|it| it.get(0).unwrap_or(it).as_str());
     let public = certified.or_else(|| choose::public_name(identity?).ok());
     if let Some(address) = public.as_ref().filter(|it| it.parse::<Ipv4Addr>().is_ok()) {
         notes.push(format!("the profiles name {address}; if that address cannot move here, run `holdfast credential renew --new-ca --public NAME`, and replace them"));
@@ -88,7 +88,8 @@ pub(super) fn prepare(
     adapt_local(&mut backup, notes);
     let has_moved = !backup.machines.is_empty()
         && !backup.machines.iter().any(|it| uplink.network.contains(*it));
-    let leaves_cloud = address_option(&backup.settings, "moved_by").is_some_and(|it| it != "arp")
+    let leaves_cloud = saved(&backup, addresses::SECTION, addresses::MOVED_BY)
+        .is_some_and(|it| it.as_str() != Some("arp"))
         && arguments.floating.floating.is_none();
     for name in FURTHER_ADDRESSES.into_iter().filter(|_| has_moved || leaves_cloud) {
         notes.extend(backup.settings.remove(name).map(|it| {
@@ -112,6 +113,11 @@ pub(super) fn prepare(
     Ok(backup)
 }
 
+/// Returns the backup's value of a cluster-wide option.
+fn saved(backup: &Backup, section: &'static Section, option: &Declaration) -> Option<Value> {
+    Entry::stored(&backup.settings, section, option.stored_name()).get(option).cloned()
+}
+
 /// Keeps the backup's floating address if it can float here. A machine's address is never kept.
 fn choose_address(
     backup: &mut Backup,
@@ -120,9 +126,9 @@ fn choose_address(
     host: &HostNetwork,
     notes: &mut Vec<String>,
 ) {
-    let option = |name| address_option(&backup.settings, name);
-    let was_moved_by = MovedBy::of_option(option("moved_by"));
-    let common = option("common").and_then(|it| it.parse::<Ipv4Addr>().ok());
+    let option = |option| Some(saved(backup, addresses::SECTION, option)?.as_str()?.to_owned());
+    let was_moved_by = MovedBy::of_option(option(addresses::MOVED_BY));
+    let common = option(addresses::COMMON).and_then(|it| it.parse::<Ipv4Addr>().ok());
     let Some(common) = common.filter(|it| !backup.machines.contains(it)) else { return };
     let moved_by = arguments.floating.moved_by.unwrap_or(was_moved_by);
     let why = match (arguments.floating.floating, floating::check(common, moved_by, uplink, host)) {
@@ -155,15 +161,20 @@ fn adapt_pools(
 ) -> Result<(), Fault> {
     let address = |it: &Value| it.as_str()?.parse::<Ipv4Addr>().ok();
     let is_machine = |it: &Value| address(it).is_some_and(|it| backup.machines.contains(&it));
-    let before = backup.settings.clone();
-    let mut entries: Vec<_> =
-        before.with_prefix("pool.").chain(before.with_prefix("nat.addresses")).collect();
-    entries.sort_by_key(|(_, it)| it.rank());
+
+    let mut translated =
+        Entry::stored(&backup.settings, nat::SECTION, nat::ADDRESSES.stored_name());
+    for item in
+        translated.items_mut(nat::ADDRESSES).into_iter().flatten().filter(|it| is_machine(it))
+    {
+        *item = own.to_string().into();
+    }
+    translated.store(&mut backup.settings);
+
     let (mut first_range, mut first_dns) = (None, None);
-    for (name, setting) in entries {
-        let mut entry = options_of(&before, name);
-        for item in entry.get_mut("addresses").and_then(Value::as_array_mut).into_iter().flatten() {
-            if name.starts_with("pool.") && first_range.is_none() {
+    for mut entry in Entry::all(&backup.settings, pool::SECTION) {
+        for item in entry.items_mut(pool::ADDRESSES).into_iter().flatten() {
+            if first_range.is_none() {
                 let saved = item.as_str().and_then(|it| it.parse::<Prefix>().ok());
                 first_range = saved.map(|it| arguments.pool.unwrap_or(it));
                 first_range.iter().for_each(|it| *item = it.to_string().into());
@@ -171,7 +182,7 @@ fn adapt_pools(
                 *item = own.to_string().into();
             }
         }
-        if let Some(Value::Array(dns)) = entry.get_mut("dns") {
+        if let Some(dns) = entry.items_mut(pool::DNS) {
             let were_copied = !dns.is_empty()
                 && dns.iter().map(address).eq(backup.resolvers.iter().copied().map(Some));
             if were_copied || first_dns.is_none() && !arguments.dns.is_empty() {
@@ -184,7 +195,7 @@ fn adapt_pools(
             }
             first_dns.get_or_insert_with(|| dns.iter().filter_map(address).collect::<Vec<_>>());
         }
-        backup.settings.insert(name.clone(), shared::setting(setting.rank(), entry));
+        entry.store(&mut backup.settings);
     }
     let resolvers = super::resolvers();
     if let Some((kept, own)) = first_dns.iter().flatten().next().zip(resolvers.first())
@@ -199,25 +210,26 @@ fn adapt_pools(
 
 /// Adapts the local options that name an address or a group of the previous machine.
 fn adapt_local(backup: &mut Backup, notes: &mut Vec<String>) {
-    let mut local = Draft(std::mem::take(&mut backup.local));
-    let listen = local.get("targets", "listen").and_then(|it| it.as_str()?.rsplit_once(':'));
+    let mut local = Editor::from(std::mem::take(&mut backup.local));
+    let listen =
+        local.get(targets::SECTION, targets::LISTEN).and_then(|it| it.as_str()?.rsplit_once(':'));
     if let Some(listen) = listen.map(|(_, port)| format!("{MACHINE}:{port}")) {
-        local.set("targets", "listen", listen);
+        local.set(targets::SECTION, targets::LISTEN, listen);
         notes.push(
             "connect each target's agent again with `holdfast cluster invite --target NAME`"
                 .to_owned(),
         );
     }
-    for option in ["socket_group", "read_group"] {
-        let group = local.get("member", option).and_then(Value::as_str);
+    for option in [member::SOCKET_GROUP, member::READ_GROUP] {
+        let group = local.get(member::SECTION, option).and_then(Value::as_str);
         if let Some(group) = group.filter(|it| find_group(it).is_err()) {
             notes.push(format!(
                 "member.{option} is not restored, because this machine has no group {group}"
             ));
-            local.remove("member", option);
+            local.remove(member::SECTION, option);
         }
     }
-    backup.local = local.0;
+    backup.local = local.sections().clone();
 }
 
 /// Returns the settings that name `address`. Only the operator knows whether a rule means the
@@ -242,9 +254,7 @@ pub(super) fn summary(
         true => format!("is restored. Start it with `holdfastd --config {file}`"),
         false => "is restored, and is running".to_owned(),
     };
-    let is_open = options_of(&backup.settings, "nat.machine_networks")
-        .values()
-        .any(|it| it.as_bool() == Some(true));
+    let is_open = saved(backup, nat::SECTION, nat::MACHINE_NETWORKS) == Some(true.into());
     let others = match gateway.other_networks().join(", ") {
         all if all.is_empty() => "none".to_owned(),
         all => format!("{all}, {} to users", if is_open { "open" } else { "closed" }),

@@ -1,13 +1,17 @@
 //! Builds the configuration changes of `holdfast service add` and `holdfast service remove`.
 
-use super::references::{Entries, entries, items, listed, name_in, require_unused_service};
 use crate::cli::answer::Fault;
-use crate::cli::settings::{ChangeOptions, set_others, single_setting, text_of, to_toml};
+use crate::cli::entries::{edit_request, entries_of, entry_of, removal, set_others};
+use crate::cli::render::{TERMINAL_COLUMNS, abbreviated_list, escape};
+use crate::cli::settings::{ChangeOptions, find};
 use crate::config::DEFAULT_SERVICE;
+use crate::config::edit::{Entry, setting_name};
 use clap::Args;
-use holdfast_api::{ChangeSettings, Setting, Settings};
+use holdfast_api::{ChangeSettings, Settings};
+use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::Path;
 use toml::{Table, Value};
 
 #[derive(Debug, Args)]
@@ -78,24 +82,32 @@ pub(super) struct Edit {
     pub(super) notes: Vec<String>,
 }
 
+/// Fetches all targets and services.
+pub(super) fn fetch(socket: &Path) -> Result<Settings, Fault> {
+    find(socket, &[target::SECTION, service::SECTION].map(|list| setting_name(list, "")))
+}
+
 /// Returns the change that adds or updates a service.
 pub(super) fn add(settings: &Settings, new: &NewService) -> Result<Edit, Fault> {
     require_named(&new.name)?;
-    let (targets, mut services) = (entries(settings, "target")?, entries(settings, "service")?);
+    let targets = entries_of(settings, target::SECTION)?;
+    let mut services = entries_of(settings, service::SECTION)?;
     let before = default_targets(&targets, &services);
-    let entry = services.entry(new.name.clone()).or_default();
-    new.write_to(entry)?;
-    let summary = format!("service.{}", new.name);
-    let mut request =
-        single_setting(Some(settings.revision), summary.clone(), Some(to_toml(entry)));
+
+    let present = services.extract_if(.., |it| it.name() == new.name).next();
+    let mut entry = present.unwrap_or_else(|| Entry::named(service::SECTION, &new.name));
+    new.write_to(&mut entry)?;
+    let summary = setting_name(service::SECTION, &new.name);
+    let mut request = edit_request(settings.revision, vec![entry.to_setting()]);
+    services.push(entry);
+
     let mut after = default_targets(&targets, &services);
     if new.keep_in_default {
-        for (name, target) in &targets {
-            if before.contains(name) && after.insert(name) {
+        for target in &targets {
+            if before.contains(target.name()) && after.insert(target.name()) {
                 let mut target = target.clone();
-                target.insert("default_service".to_owned(), true.into());
-                let (name, text) = (format!("target.{name}"), Some(to_toml(&target)));
-                request.settings.push(Setting { name, rank: 0, text });
+                target.set(target::DEFAULT_SERVICE, true);
+                request.settings.push(target.to_setting());
             }
         }
     } else if after.is_empty() && !before.is_empty() && !new.leave_default {
@@ -114,13 +126,14 @@ pub(super) fn add(settings: &Settings, new: &NewService) -> Result<Edit, Fault> 
 /// Returns the change that removes a service.
 pub(super) fn remove(settings: &Settings, name: &str) -> Result<Edit, Fault> {
     require_named(name)?;
-    text_of(settings, "service", name)?;
-    require_unused_service(settings, name)?;
-    let (targets, mut services) = (entries(settings, "target")?, entries(settings, "service")?);
+    entry_of(settings, service::SECTION, name)?;
+    let targets = entries_of(settings, target::SECTION)?;
+    let mut services = entries_of(settings, service::SECTION)?;
     let before = default_targets(&targets, &services);
-    services.remove(name);
+
+    services.retain(|it| it.name() != name);
     Ok(Edit {
-        request: single_setting(Some(settings.revision), format!("service.{name}"), None),
+        request: edit_request(settings.revision, vec![removal(service::SECTION, name)]),
         summary: format!("remove service.{name}"),
         notes: notes(&before, &default_targets(&targets, &services)),
     })
@@ -138,21 +151,30 @@ fn require_named(name: &str) -> Result<(), Fault> {
 
 /// Returns the names of the targets in the default service, which gets the traffic that matches no
 /// named service.
-fn default_targets<'a>(targets: &'a Entries, services: &Entries) -> BTreeSet<&'a String> {
+fn default_targets<'a>(targets: &'a [Entry], services: &[Entry]) -> BTreeSet<&'a str> {
     let in_services: BTreeSet<&str> =
-        services.values().flat_map(|it| items(it, "targets")).filter_map(name_in).collect();
-    let members = targets.iter().filter(|(name, target)| {
-        let chosen = target.get("default_service").and_then(Value::as_bool);
-        chosen.unwrap_or_else(|| !in_services.contains(name.as_str()))
+        services.iter().flat_map(|it| it.items(service::TARGETS)).filter_map(name_in).collect();
+    let members = targets.iter().filter(|target| {
+        let chosen = target.get(target::DEFAULT_SERVICE).and_then(Value::as_bool);
+        chosen.unwrap_or_else(|| !in_services.contains(target.name()))
     });
-    members.map(|(name, _)| name).collect()
+    members.map(Entry::name).collect()
+}
+
+/// Returns the name in an item of a service's `targets`, which is a string or a table.
+fn name_in(item: &Value) -> Option<&str> {
+    item.get("name").unwrap_or(item).as_str()
+}
+
+fn listed(names: BTreeSet<&str>) -> String {
+    abbreviated_list(&Vec::from_iter(names.into_iter().map(escape)), TERMINAL_COLUMNS)
 }
 
 /// Returns notes for the operator on the targets that leave or join the default service, which gets
 /// the traffic that matches no named service.
-fn notes(before: &BTreeSet<&String>, after: &BTreeSet<&String>) -> Vec<String> {
+fn notes(before: &BTreeSet<&str>, after: &BTreeSet<&str>) -> Vec<String> {
     let changes = [
-        (before - after, "these targets have left the default service", true),
+        (before - after, "these targets leave the default service", true),
         (
             after - before,
             "no service lists these targets, so they are in the default service",
@@ -172,26 +194,26 @@ fn notes(before: &BTreeSet<&String>, after: &BTreeSet<&String>) -> Vec<String> {
 
 impl NewService {
     /// Writes the options on the command line into the load-balanced service's configuration entry.
-    fn write_to(&self, entry: &mut Table) -> Result<(), Fault> {
-        entry.retain(|option, _| !self.unset.iter().any(|unset| unset == option));
+    fn write_to(&self, entry: &mut Entry) -> Result<(), Fault> {
+        for option in self.unset.iter().filter_map(|name| service::SECTION.option(name)) {
+            entry.remove(option);
+        }
+
         let list = |items: &[String]| {
             let value =
                 |it: &String| it.parse::<i64>().map_or_else(|_| it.clone().into(), Value::from);
             (!items.is_empty()).then(|| Value::Array(items.iter().map(value).collect()))
         };
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        let options = [
-            ("name", Some(Value::from(self.name.as_str()))),
-            ("addresses", list(&addresses)),
-            ("protocols", list(&self.protocols)),
-            ("ports", list(&self.ports)),
-            ("target_port", self.target_port.map(|port| i64::from(port).into())),
-            ("check", self.check.clone().map(Value::from)),
-            ("check_host", self.check_host.clone().map(Value::from)),
-            ("affinity", self.affinity.clone().map(Value::from)),
-        ];
-        entry.extend(options.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
-        let mut targets = items(entry, "targets").to_vec();
+        entry.update(service::ADDRESSES, list(&addresses));
+        entry.update(service::PROTOCOLS, list(&self.protocols));
+        entry.update(service::PORTS, list(&self.ports));
+        entry.update(service::TARGET_PORT, self.target_port.map(i64::from));
+        entry.update(service::CHECK, self.check.as_deref());
+        entry.update(service::CHECK_HOST, self.check_host.as_deref());
+        entry.update(service::AFFINITY, self.affinity.as_deref());
+
+        let mut targets = entry.items(service::TARGETS).to_vec();
         for (words, is_backup) in [(&self.targets, false), (&self.backups, true)] {
             let is_unset = is_backup && self.unset.iter().any(|unset| unset == "backup");
             if words.is_empty() && !is_unset {
@@ -204,13 +226,9 @@ impl NewService {
             targets.retain(|old| role(old) != is_backup && !is_moved(old));
             targets.extend(given);
         }
-        entry.insert("targets".to_owned(), Value::Array(targets));
-        set_others("service", entry, &self.others)?;
-        if items(entry, "targets").is_empty() {
-            let message = format!("service {:?} needs at least one target", self.name);
-            return Err(Fault::usage(message, "add --target NAME"));
-        }
-        Ok(())
+        entry.set(service::TARGETS, targets);
+
+        set_others(entry, &self.others)
     }
 }
 

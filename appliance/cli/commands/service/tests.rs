@@ -1,7 +1,6 @@
 //! Tests of the configuration changes that `holdfast service add` and `remove` make.
 
 use super::edit::{self, Edit, NewService};
-use super::references::require_unlisted_target;
 use crate::cli::answer::Fault;
 use crate::config::shared;
 use clap::Parser;
@@ -49,8 +48,7 @@ fn cli_service_add_writes_its_options_and_names_backends_that_leave_the_catch_al
     let text = "name = 'web'\naddresses = ['198.51.100.7']\nprotocols = ['tcp']\n\
         ports = [443, '8000-8010']\ncheck = 'tcp:443'\ntargets = [{ name = 'web1', weight = 3 }]";
     assert_writes(&edit, &[("service.web", text)]);
-    assert!(edit.notes[0].contains("have left the default service: web1;"), "{:?}", edit.notes);
-    assert!(add(&settings(&[]), "web --port 80").unwrap_err().message.contains("at least one"));
+    assert!(edit.notes[0].contains("leave the default service: web1;"), "{:?}", edit.notes);
     assert!(add(&settings(&[]), "default --target web1").is_err());
 }
 
@@ -94,20 +92,13 @@ fn cli_service_add_needs_a_flag_to_take_the_last_backends_out_of_the_catch_all_s
 }
 
 #[test]
-fn service_and_target_cannot_be_removed_while_something_refers_to_them() {
+fn cli_service_remove_names_backends_that_return_to_the_catch_all_service() {
     let settings = settings(&[
         ("service.web", "name = 'web'\ntargets = [{ name = 'web1', weight = 2 }]"),
         ("service.dns", "name = 'dns'\ntargets = ['web1']"),
         ("service.mail", "name = 'mail'\ntargets = ['web3']"),
         ("target.web3", "name = 'web3'"),
-        ("connection.staff", "name = 'staff'\nallow = ['web', '10.0.0.0/8']"),
     ]);
-    let refusal = require_unlisted_target(&settings, "web1").unwrap_err().message;
-    assert!(refusal.ends_with("these services list it: dns, web"), "{refusal}");
-    assert!(require_unlisted_target(&settings, "web2").is_ok());
-    let refusal = edit::remove(&settings, "web").unwrap_err().message;
-    assert!(refusal.ends_with("these connections allow or deny it: staff"), "{refusal}");
-
     assert!(edit::remove(&settings, "dns").unwrap().notes.is_empty());
     let removal = edit::remove(&settings, "mail").unwrap();
     assert_eq!(

@@ -2,7 +2,7 @@
 //! replicated.
 
 use super::{ALIASES, Alias};
-use crate::shared::{Document, render, set_options, shown_name, text_of, to_released_spelling};
+use crate::shared::{Document, render, shown_name, text_of, to_released_spelling};
 use crate::{AgentConfig, Config, Problem};
 use holdfast_api::Setting;
 use holdfast_ike::testing::certificates::{CA, GATEWAY_RSA, OTHER_CA};
@@ -10,7 +10,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
-use toml::{Table, Value};
 
 const RELEASED: &str = include_str!("released.toml");
 const RELEASED_TARGET: &str = include_str!("released-target.toml");
@@ -209,13 +208,11 @@ fn config_setting_names_are_shown_as_the_manual_spells_them() {
 
 #[test]
 fn option_alias_on_the_command_line_replaces_the_option_under_its_original_name() {
-    let mut entry: Table = toml::from_str("liveness_s = 30").unwrap();
-    let option = |name: &str, value: Value| (name.to_owned(), value);
-    let new = vec![option("dpd_interval_s", 5.into()), option("policy", "rekey".into())];
-    set_options("connection", &mut entry, new).unwrap();
-    assert_eq!(entry.to_string(), "liveness_s = 5\npolicy = \"renew\"\n");
-    let both = vec![option("dpd_interval_s", 5.into()), option("liveness_s", 6.into())];
-    let error = set_options("connection", &mut entry, both).unwrap_err();
+    let section = holdfast_options::daemon::connection::SECTION;
+    let mut entry = crate::edit::Entry::parse(section, "liveness_s = 30").unwrap();
+    entry.set_typed(&[("dpd_interval_s", "5"), ("policy", "rekey")]).unwrap();
+    assert_eq!(text_of(&entry.to_stored(0)), "liveness_s = 5\npolicy = \"renew\"\n");
+    let error = entry.set_typed(&[("dpd_interval_s", "5"), ("liveness_s", "6")]).unwrap_err();
     assert!(error.starts_with("both dpd_interval_s and liveness_s"), "{error}");
 }
 

@@ -4,6 +4,7 @@ use super::{Wiped, find, is_form_of, remove_forms};
 use crate::aliases::Alias;
 use crate::{Problem, shared};
 use holdfast_api::Setting;
+use holdfast_cluster::SettingMap;
 use holdfast_options::stored::DIGEST_SUFFIX;
 use holdfast_options::{Declaration, Kind, Section};
 use std::path::Path;
@@ -44,6 +45,30 @@ impl Entry {
         Ok(Self { section, options: Wiped::parse(text)? })
     }
 
+    /// Reads a list's entry, or the option with this stored name. The result is empty if there is none.
+    #[must_use]
+    pub fn stored(settings: &SettingMap, section: &'static Section, name: &str) -> Self {
+        let text = settings.get(&setting_name(section, name)).map(shared::text_of);
+        text.and_then(|it| Self::parse(section, it).ok()).unwrap_or_else(|| Self::new(section))
+    }
+
+    /// Reads all entries of a list, in their order.
+    #[must_use]
+    pub fn all(settings: &SettingMap, list: &'static Section) -> Vec<Self> {
+        let stored = shared::of_kind(settings, list.stored_name()).into_values();
+        stored.filter_map(|it| Self::parse(list, shared::text_of(it)).ok()).collect()
+    }
+
+    /// Writes an entry back to its place in the `settings` that it was read from.
+    pub fn store(&self, settings: &mut SettingMap) {
+        let option = self.options.0.keys().next().filter(|_| !self.section.is_list);
+        let name = setting_name(self.section, option.map_or(self.name(), String::as_str));
+
+        if let Some(rank) = settings.get(&name).map(|it| it.rank()) {
+            settings.insert(name, self.to_stored(rank));
+        }
+    }
+
     /// Returns the entry's name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -77,6 +102,11 @@ impl Entry {
             Some(single) => std::slice::from_ref(single),
             None => &[],
         }
+    }
+
+    /// Returns the items of a list for editing, if the option is set.
+    pub fn items_mut(&mut self, option: &Declaration) -> Option<&mut Vec<Value>> {
+        self.options.0.iter_mut().find(|(name, _)| option.is_named(name))?.1.as_array_mut()
     }
 
     /// Sets an option.

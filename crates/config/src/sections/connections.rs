@@ -84,7 +84,8 @@ pub(super) fn connection(
     let (pool, pool_selectors) = pool_of(&s, pools).unzip();
     let remote_ts = pool_selectors
         .or_else(|| s.required(options::REMOTE_TS, list(traffic_selector)).map(|at| at.value));
-    let allow = access_rules::read(&s, service.names.as_ref());
+    let label = name.as_ref().map_or("", |it| it.value.as_str());
+    let allow = access_rules::read(&s, label, service.names.as_ref());
     let prefix_maps = prefix_maps::read(&s);
     let local_maps = s.get(options::MAP_LOCAL, local_maps::read).value;
     let source_nat = s.get(options::SOURCE_NAT, nat::source_nat).value;

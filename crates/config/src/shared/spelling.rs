@@ -110,22 +110,6 @@ fn respelled_name(name: &str, spell: for<'n> fn(&str, &'n str) -> &'n str) -> St
     }
 }
 
-/// Sets options in an entry of the configuration list `list`. The user may give either alias of an
-/// option, and the entry gets the original name, which the cluster stores.
-///
-/// # Errors
-/// Returns a message if `options` has both names of an option.
-pub fn set_options(
-    list: &str,
-    entry: &mut Table,
-    options: Vec<(String, Value)>,
-) -> Result<(), String> {
-    let mut options = Table::from_iter(options);
-    respell(list, &mut options, Spelling::Released)?;
-    entry.extend(options);
-    Ok(())
-}
-
 /// Normalizes the text of the configuration setting `name` for storage, with the original option
 /// names and one option per line. A text that is not TOML gives `None`, and is left for the parser
 /// to report.

@@ -6,25 +6,40 @@ use crate::cli::bootstrap::is_interface_name;
 use crate::cli::host_setup::network::affordable_workers;
 use crate::cli::host_setup::{Verdict, sharing};
 use crate::common::joining::client::{CONNECT_TIMEOUT, unexpected};
-use crate::common::joining::machine::{Draft, Joiner, ask, directory, has_data, require, unusable};
+use crate::common::joining::machine::{
+    Joiner, ask, directory, has_data, require, set_credentials, unusable,
+};
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember};
 use crate::common::preflight;
 use crate::common::socket_access::find_group;
+use crate::config::edit::{Editor, Entry, number};
 use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT};
 use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::{
+    addresses, cluster, cluster_member, dpdk, inside, log, member, outside, targets,
+};
+use holdfast_options::{Declaration, Section};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use toml::{Table, Value};
+use toml::Value;
 
-/// The sections that are taken from the owner's file, in their order. A witness gets the first three.
-const SECTIONS: [&str; 7] = ["member", "cluster", "log", "outside", "inside", "dpdk", "targets"];
+/// The order of the sections in the file.
+static SECTIONS: [&Section; 7] = [
+    member::SECTION,
+    cluster::SECTION,
+    log::SECTION,
+    outside::SECTION,
+    inside::SECTION,
+    dpdk::SECTION,
+    targets::SECTION,
+];
 
 /// The options of a port that differ on each member, each with the word for it in a question.
-const OWN_OPTIONS: [(&str, &str); 4] = [
-    ("address", "own IPv4 address"),
-    ("address_ipv6", "own IPv6 address"),
-    ("network", "subnet"),
-    ("gateway", "router"),
+static OWN_OPTIONS: [(&Declaration, &str); 4] = [
+    (outside::ADDRESS, "own IPv4 address"),
+    (outside::ADDRESS_IPV6, "own IPv6 address"),
+    (outside::NETWORK, "subnet"),
+    (outside::GATEWAY, "router"),
 ];
 
 const HEADER: &str = "\
@@ -35,7 +50,7 @@ const HEADER: &str = "\
 
 /// The configuration of a member whose ID is not known yet.
 pub(super) struct MemberFile {
-    draft: Draft,
+    draft: Editor,
     /// This member's entry in the list of members.
     own: OfferedMember,
     others: Vec<OfferedMember>,
@@ -67,24 +82,28 @@ impl MemberFile {
         }
         let mut choices = vec![format!("using {address} for cluster traffic")];
         let second_address = second_address(arguments, &offer, address, &mut choices)?;
-        let template = Draft(offer.template.parse().map_err(|_| unexpected())?);
+        let template = Editor::parse(&offer.template).map_err(|_| unexpected())?;
         let mut draft = common_part(&template, offer.witness);
         if socket != Path::new(SOCKET_DEFAULT) {
             let socket = std::path::absolute(socket).unwrap_or_else(|_| socket.to_owned());
-            draft.set("member", "socket", socket.display().to_string());
+            draft.set(member::SECTION, member::SOCKET, socket.display().to_string());
         }
         let fewer = lower_queues(&mut draft, &template);
         joiner.apply_options(&mut draft);
-        if let Some(count) = fewer.filter(|it| draft.get("outside", "queues") == Some(it)) {
+        if let Some(count) =
+            fewer.filter(|it| draft.get(outside::SECTION, outside::QUEUES) == Some(it))
+        {
             choices.push(format!(
                 "using queues = {count}, because this machine is too small for the owner's workers"
             ));
         }
         if !offer.witness {
-            let shared = Draft(offer.shared.parse().map_err(|_| unexpected())?);
-            let common = shared.get("addresses", "common");
+            let shared = Editor::parse(&offer.shared).map_err(|_| unexpected())?;
+            let common = shared.get(addresses::SECTION, addresses::COMMON);
             let is_machines = common.and_then(Value::as_str) == Some(MACHINE);
-            if is_machines || common.is_some() && common == template.get("outside", "address") {
+            if is_machines
+                || common.is_some() && common == template.get(outside::SECTION, outside::ADDRESS)
+            {
                 return Err(JoinError::new(
                     "the cluster has no floating address, so this machine could never take over",
                     "run `holdfast cluster invite --floating ADDRESS` on the first member",
@@ -95,10 +114,10 @@ impl MemberFile {
             own_addresses(&mut draft, &template, arguments)?;
             agent_address(&mut draft, &template, address.ip());
             if template
-                .get("dpdk", "cpus")
+                .get(dpdk::SECTION, dpdk::CPUS)
                 .and_then(Value::as_array)
                 .is_some_and(|it| !it.is_empty())
-                && draft.get("dpdk", "cpus").is_none()
+                && draft.get(dpdk::SECTION, dpdk::CPUS).is_none()
             {
                 choices.push(
                     "the workers are not pinned as on the owner; set dpdk.cpus to pin them".into(),
@@ -115,26 +134,23 @@ impl MemberFile {
     /// Returns the text of the file for the member `id`.
     pub(super) fn text(&self, id: u64) -> String {
         let entry = |member: &OfferedMember| {
-            let options = [
-                ("id", i64::try_from(member.id).ok().map(Value::from)),
-                ("address", Some(member.address.to_string().into())),
-                ("second_address", member.second_address.map(|it| it.to_string().into())),
-                ("role", member.witness.then(|| "witness".into())),
-            ];
-            options
-                .into_iter()
-                .filter_map(|(name, it)| Some((name.to_owned(), it?)))
-                .collect::<Table>()
+            let mut entry = Entry::new(cluster_member::SECTION);
+            entry.set(cluster_member::ID, number(member.id));
+            entry.set(cluster_member::ADDRESS, member.address.to_string());
+            entry.update(
+                cluster_member::SECOND_ADDRESS,
+                member.second_address.map(|it| it.to_string()),
+            );
+            entry.update(cluster_member::ROLE, member.witness.then_some("witness"));
+            entry
         };
         let own = OfferedMember { id, ..self.own.clone() };
         let mut draft = self.draft.clone();
-        draft.set("member", "id", i64::try_from(id).unwrap_or_default());
-        draft.set_credentials(&format!("member-{id}"));
-        draft.set(
-            "cluster",
-            "member",
-            self.others.iter().chain([&own]).map(entry).collect::<Vec<_>>(),
-        );
+        draft.set(member::SECTION, member::ID, number(id));
+        set_credentials(&mut draft, &format!("member-{id}"));
+        let members = self.others.iter().chain([&own]).map(entry);
+        draft.set_list(cluster::SECTION, cluster_member::SECTION, members);
+
         format!("{HEADER}{}\n{}", draft.render(&SECTIONS), self.shared).trim_end().to_owned() + "\n"
     }
 
@@ -227,25 +243,29 @@ fn second_address(
 }
 
 /// Returns the owner's local sections without the options that belong to the owner's machine.
-fn common_part(template: &Draft, is_witness: bool) -> Draft {
-    let wanted = &SECTIONS[..if is_witness { 3 } else { SECTIONS.len() }];
-    let mut draft = template.clone();
-    draft.0.retain(|name, _| wanted.contains(&name) && !["member", "targets"].contains(&name));
-    for option in ["socket_group", "read_group"] {
-        let group = template.get("member", option).and_then(Value::as_str);
+fn common_part(template: &Editor, is_witness: bool) -> Editor {
+    let mut draft = Editor::default();
+    let for_traffic =
+        [outside::SECTION, inside::SECTION, dpdk::SECTION].into_iter().filter(|_| !is_witness);
+    for section in for_traffic.chain([cluster::SECTION, log::SECTION]) {
+        draft.copy_section(section, template);
+    }
+
+    for option in [member::SOCKET_GROUP, member::READ_GROUP] {
+        let group = template.text(member::SECTION, option);
         if let Some(group) = group.filter(|group| find_group(group).is_ok()) {
-            draft.set("member", option, group);
+            draft.set(member::SECTION, option, group);
         }
     }
     if is_witness {
-        draft.set("member", "role", "witness");
+        draft.set(member::SECTION, member::ROLE, "witness");
     }
-    draft.set("member", "data_dir", "/var/lib/holdfast");
-    draft.set("cluster", "join", true);
-    draft.remove("dpdk", "cpus");
-    draft.remove("dpdk", "devices");
+    draft.set(member::SECTION, member::DATA_DIR, "/var/lib/holdfast");
+    draft.set(cluster::SECTION, cluster::JOIN, true);
+    draft.remove(dpdk::SECTION, dpdk::CPUS);
+    draft.remove(dpdk::SECTION, dpdk::DEVICES);
     for side in ports::SIDES {
-        for option in OWN_OPTIONS.map(|it| it.0).into_iter().chain(["device"]) {
+        for option in OWN_OPTIONS.map(|it| it.0).into_iter().chain([outside::DEVICE]) {
             draft.remove(side, option);
         }
     }
@@ -253,54 +273,57 @@ fn common_part(template: &Draft, is_witness: bool) -> Draft {
 }
 
 /// Lowers the number of workers on shared interfaces if this machine is too small, and returns it then.
-fn lower_queues(draft: &mut Draft, template: &Draft) -> Option<Value> {
-    template.get("outside", "device")?.as_str().filter(|it| is_interface_name(it))?;
-    let owners = usize::try_from(draft.get("outside", "queues")?.as_integer()?).ok()?;
+fn lower_queues(draft: &mut Editor, template: &Editor) -> Option<Value> {
+    template.text(outside::SECTION, outside::DEVICE).filter(|it| is_interface_name(it))?;
+    let owners =
+        usize::try_from(draft.get(outside::SECTION, outside::QUEUES)?.as_integer()?).ok()?;
     let own = Some(affordable_workers(owners)).filter(|own| *own < owners)?;
     let own = Value::from(i64::try_from(own).ok()?);
-    draft.remove("inside", "queues");
-    draft.set("outside", "queues", own.clone());
+    draft.remove(inside::SECTION, inside::QUEUES);
+    draft.set(outside::SECTION, outside::QUEUES, own.clone());
     Some(own)
 }
 
 /// Sets this member's own addresses on the ports, and asks for those that only the owner has.
 fn own_addresses(
-    draft: &mut Draft,
-    template: &Draft,
+    draft: &mut Editor,
+    template: &Editor,
     arguments: &JoinArguments,
 ) -> Result<(), JoinError> {
     let given = [&arguments.outside_address, &arguments.inside_address];
     for (side, given) in ports::SIDES.into_iter().zip(given) {
+        let port = side.name;
         for address in given {
-            let option = if address.is_ipv4() { "address" } else { "address_ipv6" };
+            let option = if address.is_ipv4() { outside::ADDRESS } else { outside::ADDRESS_IPV6 };
             draft.set(side, option, address.to_string());
         }
         for (option, name) in OWN_OPTIONS {
             let Some(owners) = template.get(side, option) else { continue };
             // The owner's IPv6 endpoint belongs to its machine.
-            if option == "address_ipv6" && owners.as_str() == Some(MACHINE) {
+            if option.name == outside::ADDRESS_IPV6.name && owners.as_str() == Some(MACHINE) {
                 continue;
             }
-            let is_address = option.starts_with("address");
+            let is_address =
+                [outside::ADDRESS.name, outside::ADDRESS_IPV6.name].contains(&option.name);
             // The kernel has already supplied the subnet and the router of a shared interface.
-            let device = draft.get(side, "device").and_then(Value::as_str);
+            let device = draft.text(side, outside::DEVICE);
             if device.is_none_or(|it| !is_address && is_interface_name(it)) {
                 continue;
             }
             let flag = match is_address {
-                true => format!("--{side}-address ADDRESS"),
-                false => format!("--set {side}.{option}=VALUE"),
+                true => format!("--{port}-address ADDRESS"),
+                false => format!("--set {port}.{option}=VALUE"),
             };
             if draft.get(side, option).is_none() {
                 let what =
-                    format!("this member's {name} on the {side} network (the owner has {owners})");
+                    format!("this member's {name} on the {port} network (the owner has {owners})");
                 draft.set(side, option, require(&what, &flag)?);
             }
             if is_address
                 && owners.as_str() != Some(MACHINE)
                 && draft.get(side, option) == Some(owners)
             {
-                let message = format!("the owner already has the {side} address {owners}");
+                let message = format!("the owner already has the {port} address {owners}");
                 return Err(JoinError::new(message, format!("give an unused address with {flag}")));
             }
         }
@@ -309,19 +332,23 @@ fn own_addresses(
 }
 
 /// Makes this member listen for target agents in the same network as the owner does.
-fn agent_address(draft: &mut Draft, template: &Draft, cluster: IpAddr) {
-    let text =
-        |file: &Draft, section, option| Some(file.get(section, option)?.as_str()?.to_owned());
-    let owners =
-        text(template, "targets", "listen").map(|it| it.replace(MACHINE, &cluster.to_string()));
+fn agent_address(draft: &mut Editor, template: &Editor, cluster: IpAddr) {
+    let owners = template
+        .text(targets::SECTION, targets::LISTEN)
+        .map(|it| it.replace(MACHINE, &cluster.to_string()));
     let owners = owners.and_then(|it| it.parse::<SocketAddr>().ok());
-    let Some(owners) = owners.filter(|_| draft.get("targets", "listen").is_none()) else { return };
-    let ip_of = |file, option| text(file, "inside", option)?.parse::<IpAddr>().ok();
-    let mut on_port = ["address", "address_ipv6"].into_iter();
+    let Some(owners) = owners.filter(|_| draft.get(targets::SECTION, targets::LISTEN).is_none())
+    else {
+        return;
+    };
+    let ip_of = |file: &Editor, option: &Declaration| {
+        file.text(inside::SECTION, option)?.parse::<IpAddr>().ok()
+    };
+    let mut on_port = [inside::ADDRESS, inside::ADDRESS_IPV6].into_iter();
     let on_port = on_port.find(|it| ip_of(template, it) == Some(owners.ip()));
-    let members = template.get("cluster", "member").and_then(Value::as_array).into_iter().flatten();
+    let members = template.list(cluster::SECTION, cluster_member::SECTION);
     let mut members =
-        members.filter_map(|it| it.get("address")?.as_str()?.parse::<SocketAddr>().ok());
+        members.filter_map(|it| it.text(cluster_member::ADDRESS)?.parse::<SocketAddr>().ok());
     let ip = match on_port {
         Some(option) => ip_of(draft, option),
         None if owners.ip().is_unspecified() => Some(owners.ip()),
@@ -329,8 +356,8 @@ fn agent_address(draft: &mut Draft, template: &Draft, cluster: IpAddr) {
         None => source_towards(owners),
     };
     draft.set(
-        "targets",
-        "listen",
+        targets::SECTION,
+        targets::LISTEN,
         SocketAddr::new(ip.unwrap_or(cluster), owners.port()).to_string(),
     );
 }
@@ -349,10 +376,10 @@ mod tests {
         let lowered = |device: &str| {
             let text =
                 format!("[outside]\ndevice = '{device}'\nqueues = 65536\n[inside]\nqueues = 65536");
-            let template = Draft(text.parse().unwrap());
+            let template = Editor::parse(&text).unwrap();
             let mut draft = common_part(&template, false);
             lower_queues(&mut draft, &template);
-            ports::SIDES.map(|side| draft.get(side, "queues").and_then(Value::as_integer))
+            ports::SIDES.map(|side| draft.get(side, outside::QUEUES).and_then(Value::as_integer))
         };
         assert_eq!(lowered("eth0"), [i64::try_from(affordable_workers(65_536)).ok(), None]);
         assert_eq!(lowered("0000:41:00.0"), [Some(65_536); 2]);
