@@ -80,13 +80,12 @@ fn write_output(screen: &mut Screen<'_>, content: &[u8], notes: Vec<String>) -> 
 
 fn print(backup: &Backup, screen: &mut Screen<'_>) -> Outcome {
     let text = backup.to_toml();
-    let notes = vec!["the output contains all keys and passwords".to_owned()];
+    let notes = vec!["the output contains keys and passwords; only --json includes the saved files, such as the CA's key".to_owned()];
     if !screen.json {
         return write_output(screen, text.as_bytes(), notes);
     }
 
-    let files = Vec::from_iter(backup.files.keys());
-    let value = json!({ "origin": backup.origin, "files": files, "configuration": *text });
+    let value = json!({ "origin": backup.origin, "files": backup.files, "configuration": *text });
     Ok(Answer { notes, ..Answer::new(String::new(), &value)? })
 }
 

@@ -69,8 +69,19 @@ impl Controller {
             return self.parts.server.answer(clock::now(), id, answer);
         }
 
+        // Each shard sees only its own peers, so one could refuse what another has accepted.
+        let splits_shards =
+            review.consent.strict && refuse_shards(self.parts.member.state()).is_err();
         self.reviews.0.insert(id, (review, Stage::Waiting { preview, change }));
-        if is_dry_run && self.reviews.0.len() > DRY_RUNS_MAX {
+        if splits_shards {
+            let message = "a change cannot be strict in a cluster with shards";
+            let failure = Failure::of(
+                FailureCode::NotApplicable,
+                message,
+                "omit --strict, and read the warnings of --dry-run first",
+            );
+            self.handle_reply(id, OperatorReply::Refused(failure));
+        } else if is_dry_run && self.reviews.0.len() > DRY_RUNS_MAX {
             let failure =
                 Failure::temporary("too many configuration changes are being previewed at once");
             self.handle_reply(id, OperatorReply::Refused(failure));
@@ -102,11 +113,14 @@ impl Controller {
                 Some(OperatorReply::Done(with_plan(done, plan, &review)))
             }
             (stage, mut reply) => {
+                let is_change = matches!(stage, Stage::Planning { change: Some(_) });
+                let is_by_token = self.parts.server.bearer_of_request(id).is_some();
                 self.parts.storage.discard(Discarded::new("a configuration change", stage));
-                // A client that asks for no plan knows an error as the verdict of a member.
+                // Only the CLI's commands know an error as the result of a preview.
                 if let OperatorReply::Refused(failure) = &mut reply
                     && failure.known_code() == Some(FailureCode::ConfigInvalid)
-                    && !review.shows_plan
+                    && is_change
+                    && (is_by_token || !review.shows_plan)
                 {
                     let (member, why) = (self.parts.config.member.id, &failure.message);
                     let message = format!(
@@ -141,6 +155,17 @@ impl Controller {
             Some(bearer) if !bearer.is_valid(state, clock::unix_ms() / 1_000) => {
                 Some(unauthenticated("the token expired or was revoked while the change waited"))
             }
+            // The findings of a refusal say as much about a guessed password as those of a dry run.
+            Some(bearer) if plan.changes.iter().any(|it| it.name.starts_with("user.")) => review
+                .refusal(&plan)
+                .map(|refusal| match self.api.allows_guess(clock::now(), &bearer.name, true) {
+                    true => refusal,
+                    false => Failure::of(
+                        FailureCode::InProgress,
+                        "too many changes of users by this token were refused",
+                        "wait a minute, then try again",
+                    ),
+                }),
             _ => review.refusal(&plan),
         };
         if let Some(failure) = refusal {

@@ -34,7 +34,7 @@ pub(super) struct ApiWatch {
 
 impl ApiWatch {
     /// Counts a wrong guess, and returns whether the token may learn that a guess is right or wrong.
-    fn allows_guess(&mut self, now: Nanos, token: &str, is_wrong: bool) -> bool {
+    pub(super) fn allows_guess(&mut self, now: Nanos, token: &str, is_wrong: bool) -> bool {
         self.guesses.retain(|_, until| now < *until);
         let until = self.guesses.entry(token.to_owned()).or_insert(now);
         let is_allowed = *until < now.plus_secs(GUESSES_MAX);

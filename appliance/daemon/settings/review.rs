@@ -132,12 +132,11 @@ pub(super) fn added(before: Parsed<'_>, after: Parsed<'_>) -> Vec<Finding> {
     let changed = before.0.differences(after.0);
     let (Some(old), Some(new)) = (&before.1.traffic, &after.1.traffic) else { return Vec::new() };
 
-    let known: BTreeSet<_> =
-        before.1.warnings.iter().map(|it| (&it.entry, &it.problem.what)).collect();
+    let known: BTreeSet<_> = before.1.warnings.iter().map(identity).collect();
     let is_added = |it: &&Warning| {
         let is_edited = it.entry.as_ref().is_some_and(|name| changed.contains(name));
         let has_aged = it.code.depends_on_time() && !is_edited;
-        !has_aged && !known.contains(&(&it.entry, &it.problem.what))
+        !has_aged && !known.contains(&identity(it))
     };
     let mut found: Vec<_> =
         after.1.warnings.iter().filter(is_added).filter_map(finding_of).collect();
@@ -169,6 +168,12 @@ fn emptied_default_service(old: &Traffic, new: &Traffic) -> Option<Finding> {
     );
     let remedy = "if peers need that traffic, set default_service = true for a target";
     Some(Finding::new(FindingCode::ServerUnreachable, Severity::Warning, what, remedy))
+}
+
+/// Returns what makes two findings the same. An edit can reword a connection's fault without curing it.
+fn identity(warning: &Warning) -> (Check, Option<&String>, &str) {
+    let about = warning.connection.as_ref().unwrap_or(&warning.problem.what);
+    (warning.code, warning.entry.as_ref(), about)
 }
 
 /// Converts a result of the checker, unless the daemon knows better than a file can.

@@ -624,6 +624,14 @@ impl Settings {
             .then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
+    /// Returns whether two settings are users whose names differ at most in case and outer spaces.
+    #[must_use]
+    pub fn is_same_user(one: &str, other: &str) -> bool {
+        let [one, other] = [one, other]
+            .map(|it| Some(it.strip_prefix("user.")?.trim().chars().flat_map(char::to_lowercase)));
+        one.zip(other).is_some_and(|(one, other)| one.eq(other))
+    }
+
     /// Makes the edited settings in `outcome` the next revision of the cluster-wide configuration.
     fn adopt(&mut self, outcome: Outcome, mut metadata: ChangeMetadata, most: &SettingsLimits) {
         let Outcome { active, undo, revocations } = outcome;
@@ -631,7 +639,10 @@ impl Settings {
         if let Some(trial) = trial.as_mut().filter(|_| metadata.keeps_trial) {
             metadata.confirm_within_s = self.on_trial_s().unwrap_or_default();
             for name in undo.keys() {
-                trial.undo.remove(name);
+                // The trial may have respelled the name of a user who is now removed.
+                if trial.undo.remove(name) == Some(None) {
+                    trial.undo.retain(|other, _| !Self::is_same_user(name, other));
+                }
             }
         }
 

@@ -20,7 +20,7 @@ const RESTRICTIONS: [&Declaration; 8] = [
     connection::COMMON,
     connection::DISCONNECT_AT_EXPIRY,
     connection::GROUPS,
-    connection::PPK_REQUIRED,
+    connection::PPK,
     connection::REMOTE_ID,
 ];
 

@@ -66,6 +66,13 @@ fn plan_has_only_the_findings_that_a_change_adds() {
 }
 
 #[test]
+fn fault_that_an_edit_only_rewords_is_not_new() {
+    let [wide, narrow] = ["192.0.2.0/24", "192.0.2.0/28"].map(|it| HUB.replace("10.60.0.0/16", it));
+    assert_eq!(between(HUB, &narrow)[0].code, "remote_has_host");
+    assert_eq!(between(&wide, &narrow), []);
+}
+
+#[test]
 fn certificate_that_has_expired_since_the_last_change_is_not_blamed_on_the_next() {
     let certificate = "[[ca]]\nname = 'old'\ncertificate = ";
     let mut parameters = rcgen::CertificateParams::default();

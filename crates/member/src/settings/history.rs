@@ -92,7 +92,10 @@ pub(super) fn rollback(settings: &Settings, generation: u64) -> Result<Vec<Setti
     for revision in settings.revisions().filter(|it| it.generation > generation) {
         for (name, before) in &revision.undo {
             if revision.metadata.keeps_trial {
-                restored.remove(name);
+                // The trial may have respelled the name of a user who is now removed.
+                if restored.remove(name) == Some(&None) {
+                    restored.retain(|other: &&String, _| !Settings::is_same_user(name, other));
+                }
             } else {
                 restored.entry(name).or_insert(before);
             }
@@ -265,8 +268,10 @@ fn last_known_revision(settings: &Settings, saved: u64, file_id: u64) -> u64 {
     let Some(own) = own.map(|it| it.generation).filter(|it| *it > saved) else { return saved };
 
     let next = settings.revision(own + 1).map(|it| &it.metadata);
-    let is_rolled_back =
-        next.is_some_and(|it| it.is_automatic_rollback() || it.is_rollback == Some(true));
+    let author = settings.revision(own).map(|it| &it.metadata.author);
+    let is_rolled_back = next.is_some_and(|it| {
+        it.is_automatic_rollback() || it.is_rollback == Some(true) && Some(&it.author) == author
+    });
     own + u64::from(is_rolled_back)
 }
 

@@ -123,12 +123,11 @@ pub fn revived_credentials(settings: &Settings, after: &SettingMap) -> Vec<Findi
                 continue;
             }
 
-            // Automation deletes a connection and creates it again, with the key that it had last.
-            let is_recreated = is_added
-                && edited.len() == 1
+            // An operator undoes a new partner's mistaken entry, and adds it again with the agreed key.
+            let is_retry = is_added
                 && !name.starts_with("user.")
-                && versions.first().is_some_and(|it| had_secret(&it));
-            let severity = if is_recreated { Severity::Warning } else { Severity::Hazard };
+                && withdrawal.metadata.is_rollback == Some(true);
+            let severity = if is_retry { Severity::Warning } else { Severity::Hazard };
             revived.entry((severity, is_added, secret.noun())).or_default().push(shown(name));
         }
     }
@@ -200,11 +199,7 @@ mod tests {
                 "pre-shared key",
             ),
             (
-                [
-                    "connection.a: psk='a'",
-                    "connection.a",
-                    "connection.a: psk='a'; target.b: weight=1",
-                ],
+                ["connection.a: psk='a'", "connection.a", "connection.a: psk='a'"],
                 "removal of connection.a",
             ),
             (
@@ -231,7 +226,6 @@ mod tests {
             [key, "connection.a: esn=1, psk='a'", rotating],
             [key, rotating, "connection.a: psk='b'"],
             [key, rotating, key],
-            [key, "connection.a", key],
         ] {
             assert_eq!(hazards(&changes), "", "{changes:?}");
         }

@@ -25,6 +25,8 @@ use crate::{IkeProposal, IkeSpi};
 const STEPS_MAX: usize = 1 << 22;
 /// The cost of a login apart from its comparisons with connections.
 const LOGIN_STEPS: usize = 16;
+/// The cost of choosing an IKE suite under both configurations.
+const VOTE_STEPS: usize = 512;
 /// The maximum number of other connections' groups, or `ike_proposals`, that a sample is tried with.
 const RIVALS_MAX: usize = 16;
 
@@ -66,6 +68,10 @@ pub struct Forecast {
     users: BTreeSet<String>,
     /// The connections that are added, removed, or admit other logins.
     changed: BTreeSet<String>,
+    /// The changed connections that differ only in CRLs, or in CAs that they do not trust.
+    retrusted: BTreeSet<String>,
+    /// The first different `ike_proposals` of the added and edited connections.
+    new_proposals: Vec<Vec<IkeProposal>>,
     /// The hashes of the fixed identities of changed or reordered connections.
     identities: BTreeSet<u64>,
     /// The changed or reordered connections without a fixed identity, as indices of a policy and of
@@ -105,21 +111,26 @@ fn sample_of(remote_id: Option<&Identity>) -> Identity {
     }
 }
 
-/// Returns the names of the connections that admit other logins, and of those that are reordered.
-fn compare([before, after]: &[AccessPolicy; 2]) -> [BTreeSet<&str>; 2] {
-    let (mut changed, mut kept) = (BTreeSet::new(), Vec::new());
+/// Returns the names of the connections that admit other logins, of those among them whose own terms
+/// and CAs stay, and of those that are reordered.
+fn compare([before, after]: &[AccessPolicy; 2]) -> [BTreeSet<&str>; 3] {
+    let (mut changed, mut retrusted, mut kept) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     // Thousands of connections share one set of CAs, which is slow to compare.
     let mut trusts = BTreeMap::new();
     for old in before.connections() {
         let is_same = after.rules().named(&old.name).is_some_and(|(_, new)| {
-            let has_same_auth = match (&old.remote_auth, &new.remote_auth) {
+            let (has_same_auth, has_same_cas) = match (&old.remote_auth, &new.remote_auth) {
                 (RemoteAuth::Certificate(a), RemoteAuth::Certificate(b))
-                | (RemoteAuth::EapTls(a), RemoteAuth::EapTls(b)) => {
-                    *trusts.entry([a, b].map(Arc::as_ptr)).or_insert_with(|| a == b)
-                }
-                (a, b) => a == b,
+                | (RemoteAuth::EapTls(a), RemoteAuth::EapTls(b)) => *trusts
+                    .entry([a, b].map(Arc::as_ptr))
+                    .or_insert_with(|| (a == b, a.key_hashes() == b.key_hashes())),
+                (a, b) => (a == b, false),
             };
-            has_same_auth && old.has_login_terms_of(new)
+            let has_same_terms = old.has_login_terms_of(new);
+            if has_same_terms && has_same_cas && !has_same_auth {
+                retrusted.insert(old.name.as_str());
+            }
+            has_same_auth && has_same_terms
         });
         match is_same {
             true => kept.push(old.name.as_str()),
@@ -132,7 +143,7 @@ fn compare([before, after]: &[AccessPolicy; 2]) -> [BTreeSet<&str>; 2] {
 
     let pairs = names.filter(|name| !changed.contains(name)).zip(kept);
     let reordered = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
-    [changed, reordered]
+    [changed, retrusted, reordered]
 }
 
 impl Forecast {
@@ -140,7 +151,7 @@ impl Forecast {
     /// `commons` are the gateway's addresses.
     #[must_use]
     pub fn new(policies: [AccessPolicy; 2], users: BTreeSet<String>, commons: Vec<IpAddr>) -> Self {
-        let [changed, reordered] = compare(&policies);
+        let [changed, retrusted, reordered] = compare(&policies);
         let (mut identities, mut broad, mut affects_eap) = (BTreeSet::new(), Vec::new(), false);
         for (side, policy) in policies.iter().enumerate() {
             for (place, connection) in policy.connections().iter().enumerate() {
@@ -159,8 +170,25 @@ impl Forecast {
         let regrouped =
             [old.certificate_names_beyond(new), new.certificate_names_beyond(old)].concat();
 
-        let changed = changed.into_iter().map(str::to_owned).collect();
-        Self { policies, commons, users, changed, identities, broad, affects_eap, regrouped }
+        let edited =
+            changed.difference(&retrusted).filter_map(|name| policies[1].rules().named(name));
+        let new_proposals: BTreeSet<_> = edited.map(|(_, it)| &it.ike_proposals).collect();
+        let new_proposals = new_proposals.into_iter().take(RIVALS_MAX).cloned().collect();
+
+        let [changed, retrusted] =
+            [changed, retrusted].map(|all| all.into_iter().map(str::to_owned).collect());
+        Self {
+            policies,
+            commons,
+            users,
+            changed,
+            retrusted,
+            new_proposals,
+            identities,
+            broad,
+            affects_eap,
+            regrouped,
+        }
     }
 
     /// Returns the configuration after the change.
@@ -169,9 +197,15 @@ impl Forecast {
         &self.policies[1]
     }
 
-    /// Returns whether a connection is added, is removed, or admits other logins than before.
+    /// Returns whether a connection is added, is removed, or has other terms for logins than before.
     #[must_use]
     pub fn changes(&self, connection: &str) -> bool {
+        self.changed.contains(connection) && !self.retrusted.contains(connection)
+    }
+
+    /// Returns whether a connection [changes](Self::changes), or its CRLs may refuse other peers.
+    #[must_use]
+    pub fn may_withdraw(&self, connection: &str) -> bool {
         self.changed.contains(connection)
     }
 
@@ -193,7 +227,40 @@ impl Forecast {
         }
 
         let verdict = self.after().rules().judge(&sa, has_new_selectors);
-        Some((verdict, self.of_connected(&sa, steps)))
+        let login = self.of_connected(&sa, steps).or_else(|| self.of_outvoted(&sa, steps));
+        Some((verdict, login))
+    }
+
+    /// Finds a connected peer whose address a connection with other IKE algorithms now claims.
+    fn of_outvoted(&self, sa: &IkeSa, steps: &mut usize) -> Option<LoginChange<'_>> {
+        let ([before, after], source) = (&self.policies, sa.path.remote.ip());
+        if before.suites.votes_at(source) == after.suites.votes_at(source) {
+            return None;
+        }
+        let (_, own) = after
+            .rules()
+            .named(sa.authenticated.connection())
+            .filter(|(_, it)| !self.changes(&it.name))?;
+
+        let mut rivals = self.new_proposals.iter().filter(|it| **it != own.ike_proposals);
+        *steps += rivals.clone().count() * VOTE_STEPS;
+        rivals.any(|rival| self.loses_vote(own, source, rival)).then(|| LoginChange {
+            party: Party::Peer(sa.authenticated.identity().to_string()),
+            from: Some(&own.name),
+            to: None,
+            is_certain: false,
+            is_singled_out: false,
+        })
+    }
+
+    /// Returns whether a peer of `own` at `source` that also offers `rival` no longer gets a suite that
+    /// its connection allows.
+    fn loses_vote(&self, own: &Connection, source: IpAddr, rival: &[IkeProposal]) -> bool {
+        let wins = |policy: &AccessPolicy| {
+            let suite = policy.suites.for_peer_with(source, own.ike_proposals.iter().chain(rival));
+            suite.is_some_and(|suite| own.accepts_suite(&suite))
+        };
+        !wins(&self.policies[1]) && wins(&self.policies[0])
     }
 
     fn of_connected(&self, sa: &IkeSa, steps: &mut usize) -> Option<LoginChange<'_>> {
@@ -265,20 +332,14 @@ impl Forecast {
             return Vec::new();
         }
 
-        let changed = self.changed.iter().filter_map(|name| after.rules().named(name));
-        let lists = changed.map(|(_, it)| &it.ike_proposals).chain(after.suites.lists());
+        let lists = self.new_proposals.iter().chain(after.suites.lists());
         let mut seen = BTreeSet::new();
         let rivals: Vec<_> = lists.filter(|list| seen.insert(*list)).take(RIVALS_MAX).collect();
 
         let (mut known, mut outvoted) = (BTreeMap::new(), Vec::new());
         for own in after.connections().iter().filter(|it| !self.changes(&it.name)) {
             let is_outvoted = usual_sources(own).into_iter().any(|source| {
-                let wins = |policy: &AccessPolicy, rival: &[IkeProposal]| {
-                    let suite =
-                        policy.suites.for_peer_with(source, own.ike_proposals.iter().chain(rival));
-                    suite.is_some_and(|suite| own.accepts_suite(&suite))
-                };
-                let loses = || rivals.iter().any(|it| !wins(after, it) && wins(before, it));
+                let loses = || rivals.iter().any(|it| self.loses_vote(own, source, it));
 
                 let votes = [before, after].map(|policy| policy.suites.votes_at(source));
                 *known.entry((&own.ike_proposals, votes)).or_insert_with(loses)

@@ -168,8 +168,11 @@ fn is_filter(lookups: &Lookups, connection: &Connection, address: IpAddr) -> boo
 }
 
 fn is_same_partner(one: &Connection, other: &Connection) -> bool {
+    one.is_alternative_to(other) || has_same_site_or_identity(one, other)
+}
+
+fn has_same_site_or_identity(one: &Connection, other: &Connection) -> bool {
     one.shares_site_with(other)
-        || one.is_alternative_to(other)
         || one.fixed_identity().is_some() && one.remote_identity == other.remote_identity
 }
 
@@ -249,12 +252,11 @@ impl<'a> Comparison<'a> {
 
         if width_at(after, holder, address).is_some() {
             let has_yielded = width_at(after, holder, address) > width_at(before, holder, address);
-            let is_intended =
-                has_yielded || is_filter(before, holder, address) || is_same_partner(holder, taker);
-            return Some((
-                Effect::Loses,
-                if is_intended { Severity::Note } else { Severity::Hazard },
-            ));
+            let is_any =
+                width_at(before, holder, address).is_some_and(|it| is_catch_all(address, it));
+            let is_intended = has_yielded || is_any || is_same_partner(holder, taker);
+            let severity = if is_intended { Severity::Note } else { Severity::Hazard };
+            return Some((Effect::Loses, severity));
         }
 
         let is_intended = was_shared
@@ -294,6 +296,8 @@ impl<'a> Comparison<'a> {
             Standing::Overriding => true,
             _ if !was_owner => return None,
             Standing::Apart | Standing::Backup => false,
+            // A newcomer that is preferred at once is not a backup tunnel.
+            _ if earlier == Standing::Apart => !has_same_site_or_identity(holder, rival),
             Standing::Equal | Standing::Preferred => !is_same_partner(holder, rival),
         };
         Some((Effect::Meets(now), if is_hazard { Severity::Hazard } else { Severity::Note }))

@@ -93,8 +93,13 @@ impl Consequences {
             (None, None) => {}
             (Some(from), None) => {
                 let is_entry = has_own || matches!(login.party, Party::PeersOf(_));
-                let is_withdrawn = match forecast.changes(&from.name) {
-                    true => is_entry || edited.is_none_or(|new| only_withdraws(from, new)),
+                let is_withdrawn = match forecast.may_withdraw(&from.name) {
+                    true => {
+                        is_entry
+                            || edited.is_none_or(|new| {
+                                only_withdraws(from, new) && suits_devices(from, new)
+                            })
+                    }
                     false => is_regrouped && !from.admission.groups.is_empty(),
                 };
                 let predicate = match login.party {
@@ -163,6 +168,11 @@ fn only_withdraws(old: &Connection, new: &Connection) -> bool {
         && old.default_domain == new.default_domain
         && discriminant(&old.remote_auth) == discriminant(&new.remote_auth)
         && new.admission.groups.iter().all(|group| old.admission.groups.contains(group))
+}
+
+/// Returns whether the devices that are set up for `old` need no other settings for `new`.
+fn suits_devices(old: &Connection, new: &Connection) -> bool {
+    (&old.ike_proposals, &old.ppk, old.common) == (&new.ike_proposals, &new.ppk, new.common)
 }
 
 /// Returns whether a new or edited connection says which further peers it is for. A connection can

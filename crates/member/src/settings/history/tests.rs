@@ -109,6 +109,17 @@ fn only_removals_and_new_passwords_pass_a_trial_and_its_rollback_keeps_them() {
 }
 
 #[test]
+fn user_whom_a_trial_has_respelled_stays_removed() {
+    let mut history = History::of(&["a: x=1; user.ann: password='1'"]);
+    history.try_out("a: x=2; user.ann; user.Ann: password='1'", 0);
+    history.change("user.Ann", ChangeMetadata { keeps_trial: true, ..Default::default() });
+    assert_eq!(rollback(history.settings(), 1), Ok(history.edits("a: x=1")));
+
+    history.expire();
+    assert_eq!(history.settings().active().count_prefix("user."), 0);
+}
+
+#[test]
 fn file_is_outdated_only_if_it_undoes_a_change_from_elsewhere() {
     let undone = |history: &History, change, file_id| {
         outdated_file(history.settings(), &history.after(change), 1, file_id)

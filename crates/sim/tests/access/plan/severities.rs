@@ -114,11 +114,23 @@ fn taking_addresses_of_a_partner_or_of_the_inside_network_is_a_hazard() {
     assert_warns(|_| (), |it| add_globex(it, NETWORKS[0]), &format!("{acme} share 10.60.0.0/16 "));
     assert_warns(|_| (), |it| add_globex(it, NETWORKS[1]), &format!("{acme} lose 10.60.5.0/24 "));
     assert_warns(add_backup, |it| named(it, "backup").metric = 0, acme);
+    assert_warns(|it| named(it, "acme").metric = 9, |it| add_globex(it, NETWORKS[0]), acme);
     assert_warns(|_| (), |it| add_globex(it, NETWORKS[3]), "Hazard inside_addresses_taken");
     assert_warns(
         |it| add_globex(it, NETWORKS[1]),
         |it| remove(it, "globex"),
         "Warning addresses_move",
+    );
+}
+
+#[test]
+fn taking_a_part_of_a_bgp_partners_network_is_a_hazard() {
+    const BGP: Routing =
+        Routing { is_bgp: true, site: None, ecmp: false, shortest_prefix: 0, trust_routes: false };
+    assert_warns(
+        |it| named(it, "acme").routing = Some(BGP),
+        |it| add_globex(it, NETWORKS[1]),
+        "Hazard addresses_taken",
     );
 }
 
