@@ -23,6 +23,7 @@ pub mod os;
 pub(crate) mod own_file;
 pub(crate) mod peer_blocks;
 pub mod pki;
+pub(crate) mod placement;
 pub mod port_losses;
 pub mod preflight;
 pub mod programs;

@@ -16,9 +16,10 @@ use super::settings::{read_input, read_secret};
 use crate::common::durable;
 use crate::common::joining::machine::{directory, names_beside};
 use crate::common::pki::gateway_ca;
+use crate::common::placement::PLACEMENT;
 use crate::config::edit::Editor;
 use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
-use crate::config::shared::{self, Document, text_of};
+use crate::config::shared::{self, Document};
 use crate::config::{encoding, only_line};
 use holdfast_api::FailureCode;
 use holdfast_cluster::SettingMap;
@@ -36,22 +37,8 @@ use zeroize::{Zeroize, Zeroizing};
 /// The beginning of the names of the hook that moves addresses, and of its settings.
 pub(super) const ADDRESS_HOOK: &str = "move-address";
 
-/// The settings that say where on the network a gateway with one interface is.
-pub(super) const PLACEMENT: [&str; 4] = [
-    "addresses.common",
-    "addresses.moved_by",
-    "addresses.outside_prefix",
-    "addresses.outside_gateway",
-];
-
-/// The settings with further addresses, which fit only the network that they were chosen for.
-pub(super) const FURTHER_ADDRESSES: [&str; 5] = [
-    "addresses.common_ipv6",
-    "addresses.outside_prefix_ipv6",
-    "addresses.outside_gateway_ipv6",
-    "addresses.further_common",
-    "nat.addresses",
-];
+/// The beginning of the line in which `holdfast config show` names its revision.
+pub(super) const REVISION_COMMENT: &str = "# revision shown: ";
 
 /// A backup, or an export, which has only the settings.
 #[derive(Default, Serialize, Deserialize)]
@@ -67,6 +54,9 @@ pub struct Backup {
     pub(super) resolvers: Vec<Ipv4Addr>,
     /// The files beside the configuration, by their relative paths.
     pub(super) files: BTreeMap<String, SavedFile>,
+    /// The revision that the file names, if it is the output of `holdfast config show`.
+    #[serde(skip)]
+    pub(super) shown_revision: Option<u64>,
     /// The backup's date, revision and release, which earlier releases neither write nor read.
     pub(super) origin: Option<Origin>,
 }
@@ -138,6 +128,12 @@ mod as_text {
     }
 }
 
+/// Finds the [`REVISION_COMMENT`] in a file.
+fn shown_revision(text: &[u8]) -> Option<u64> {
+    let mut lines = std::str::from_utf8(text).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix(REVISION_COMMENT)?.trim().parse().ok())
+}
+
 /// Returns whether a backup may hold the file with this relative path. Nothing else is restored, so
 /// a backup cannot write outside the configuration's directory.
 fn is_saved(path: &str) -> bool {
@@ -163,18 +159,8 @@ pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Zeroizing<String>
     })
 }
 
-/// Returns the options of a setting. The result is empty if there is no such setting.
-pub(super) fn options_of(settings: &SettingMap, name: &str) -> Table {
-    settings.get(name).and_then(|it| text_of(it).parse().ok()).unwrap_or_default()
-}
-
-/// Returns the text of an option in `[addresses]`.
-pub(super) fn address_option(settings: &SettingMap, option: &str) -> Option<String> {
-    Some(options_of(settings, &format!("addresses.{option}")).get(option)?.as_str()?.to_owned())
-}
-
 /// Gives `settings` the value that `name` has in `source`, which may be none.
-pub(super) fn copy_setting(settings: &mut SettingMap, source: &SettingMap, name: &str) {
+fn copy_setting(settings: &mut SettingMap, source: &SettingMap, name: &str) {
     match source.get(name) {
         Some(setting) => settings.insert(name.to_owned(), setting.clone()),
         None => settings.remove(name),
@@ -214,7 +200,7 @@ impl Backup {
             true => parse_piped(file, &text)?,
             false => Document::load_proposed(file).map_err(|error| config_error(&error))?,
         };
-        Ok(Self { settings, ..Self::default() })
+        Ok(Self { settings, shown_revision: shown_revision(&text), ..Self::default() })
     }
 
     fn decode(bytes: &[u8], passphrase: Option<&str>) -> Result<Self, envelope::Error> {

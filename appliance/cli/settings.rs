@@ -291,6 +291,9 @@ pub(super) fn change(
     if trial.consent.strict && !plan.is_judged {
         return Err(unsupported("strict changes"));
     }
+    if !plan.is_judged && may_be_outdated(&request, &plan) {
+        return Err(unsupported("this change without --force"));
+    }
     if trial.dry_run {
         return report_dry_run(&plan, &trial.consent);
     }
@@ -304,6 +307,19 @@ pub(super) fn change(
         )?,
     };
     report_change(socket, &Done { plan: Some(Box::new(plan)), ..done }, trial)
+}
+
+/// Returns whether a change needs the checks for outdated settings, which an earlier daemon lacks.
+fn may_be_outdated(request: &ChangeSettings, plan: &SettingsPlan) -> bool {
+    let Some(intent) = request.intent.as_ref().filter(|it| it.keeps_present) else { return false };
+    plan.changes.iter().any(|it| match it.kind() {
+        _ if intent.is_restore && it.name.starts_with("addresses.") => true,
+        SettingChangeKind::Changed => {
+            it.name == "addresses.common" || it.name.starts_with("credential.")
+        }
+        SettingChangeKind::Removed => intent.is_own_file,
+        SettingChangeKind::Added => false,
+    })
 }
 
 /// Describes a plan that was not carried out. The exit code is the one that the change would have.

@@ -30,7 +30,7 @@ mod tokens;
 
 pub use capture::{CaptureParams, parse_capture};
 pub(crate) use relay::is_relay_message;
-pub use settings::{DigestKeys, foreign_digest, settings_request, shown_settings};
+pub use settings::{DigestKeys, foreign_digest, settings_request, shown_revisions, shown_settings};
 pub use status::{Context, refusal, reply};
 pub(crate) use tokens::{Authority, Bearer, refuse_shards, unauthenticated};
 

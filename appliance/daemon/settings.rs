@@ -20,6 +20,7 @@
 mod api_certificate;
 mod applied_file;
 pub(super) mod new_shard;
+mod outdated;
 mod review;
 mod running;
 #[cfg(test)]
@@ -45,6 +46,7 @@ use holdfast_member::{
 use holdfast_options::daemon::connection;
 use holdfast_options::stored;
 use holdfast_pki::Credential;
+pub use outdated::Surroundings;
 pub use review::Review;
 pub use running::RunningCheck;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

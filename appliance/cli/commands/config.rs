@@ -2,13 +2,13 @@
 
 mod check;
 mod import;
-mod outdated;
 mod reload;
 
 pub(super) use reload::unit_socket;
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
-use crate::cli::backup::Backup;
+use crate::cli::backup::{Backup, REVISION_COMMENT};
+use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::consent;
 use crate::cli::render::{Column, Table, Width, dash, duration, escape, rfc3339};
 use crate::cli::settings::{
@@ -21,13 +21,17 @@ use crate::common::programs::examples;
 use crate::config::shared::{self, shown_name};
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    ChangeSettings, ConfirmSettings, FailureCode, RequestKind, Revision, Setting, Settings,
+    ChangeSettings, ConfirmSettings, FailureCode, Intent, RequestKind, Revision, Setting, Settings,
 };
 use holdfast_cluster::{ChangeMetadata, SettingMap};
 use import::ImportArguments;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
+
+/// The number of revisions that `holdfast config log` lists without `--all`.
+const REVISIONS_SHOWN: usize = 50;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
@@ -93,9 +97,28 @@ pub(super) enum ConfigCommand {
         #[command(flatten)]
         trial: ChangeOptions,
     },
+    /// Undo one revision, and keep the changes that were made after it.
+    ///
+    /// Nothing changes if a later revision has changed the same option, or if the result has a hazard
+    /// that --accept does not name.
+    #[command(after_help = examples!["holdfast config revert 12"])]
+    Revert {
+        /// The revision number, as shown by `holdfast config log`.
+        #[arg(value_name = "REVISION")]
+        revision: u64,
+        /// Also restore a previous common address, and an expired or replaced gateway certificate.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        trial: ChangeOptions,
+    },
     /// List the recent configuration revisions with their authors, newest first.
     #[command(after_help = examples!["holdfast config log"])]
-    Log,
+    Log {
+        /// List the whole history instead of the latest 50 revisions.
+        #[arg(long)]
+        all: bool,
+    },
     /// Back up the cluster-wide configuration to a file, including all keys and passwords.
     ///
     /// Restore the backup with `holdfast config apply`, or with the --from option of
@@ -138,14 +161,42 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    /// Returns the settings to apply, and notes on those that are not taken from the file.
-    fn read(&self, socket: &Path) -> Result<(Backup, Vec<String>), Fault> {
-        let mut file = Backup::load(&self.file, self.passphrase_file.as_deref())?;
-        let notes =
-            if self.force { Vec::new() } else { outdated::keep_present(socket, &mut file)? };
-        let origin = file.origin.iter().map(|it| escape(&it.to_string()));
-        let notes = origin.chain(notes).collect();
-        Ok((file, notes))
+    fn load(&self) -> Result<Backup, Fault> {
+        Backup::load(&self.file, self.passphrase_file.as_deref())
+    }
+
+    /// Builds a request that gives every shard the file's configuration, with the same secrets.
+    fn request(&self, shards: &Shards, file: &Backup) -> ChangeSettings {
+        // Each shard numbers its revisions itself.
+        let file_revision = file.shown_revision.filter(|_| !shards.are_several());
+        let intent = Intent {
+            is_restore: file.is_complete(),
+            keeps_present: !self.force,
+            file_revision,
+            file_id: file_revision.and_then(|it| self.id(it)).unwrap_or_default(),
+            ..Intent::default()
+        };
+
+        let mut request = ChangeSettings { intent: Some(intent), ..whole(&file.settings) };
+        if shards.are_several() {
+            restore_secrets(shards, &mut request.settings);
+        }
+        request
+    }
+
+    /// Returns a number that stays the same while this copy of `revision` is edited. A pipe has none.
+    fn id(&self, revision: u64) -> Option<u64> {
+        let path = self.file.canonicalize().ok().filter(|it| it.is_file())?;
+        let digest = Sha256::new_with_prefix(revision.to_be_bytes())
+            .chain_update(rustix::system::uname().nodename().to_bytes())
+            .chain_update(path.as_os_str().as_encoded_bytes())
+            .finalize();
+        digest.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
+    fn is_own_file(&self) -> bool {
+        let own = Path::new(CONFIG_DEFAULT).canonicalize();
+        own.is_ok_and(|own| self.file.canonicalize().is_ok_and(|it| it == own))
     }
 }
 
@@ -170,14 +221,14 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
         ConfigCommand::Check { file: None } => check::running(socket),
         ConfigCommand::Import(arguments) => import::run(&arguments),
         ConfigCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
-        ConfigCommand::Log => log(socket, width),
+        ConfigCommand::Log { all } => log(socket, all, width),
         ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
         ConfigCommand::Diff { desired } => {
-            let (Backup { settings: desired, .. }, kept) = desired.read(socket)?;
-            let request = for_all(shards, &desired);
+            let file = desired.load()?;
+            let request = desired.request(shards, &file);
             shards.each(|_, socket| {
                 let plan = preview(socket, request.clone())?;
-                let notes = [kept.clone(), consent::warnings(&plan)].concat();
+                let notes = origin(&file).into_iter().chain(consent::warnings(&plan)).collect();
                 let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
                 Ok(Answer { notes, exit, ..Answer::new(format_plan(&plan), &plan)? })
             })
@@ -191,30 +242,28 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
         ConfigCommand::Rollback { revision, force, trial } => {
             roll_back(shards, revision, force, &trial)
         }
+        ConfigCommand::Revert { revision, force, trial } => revert(shards, revision, force, trial),
     }
 }
 
-/// Builds a request that gives every shard the `desired` configuration, with the same secrets.
-fn for_all(shards: &Shards, desired: &SettingMap) -> ChangeSettings {
-    let mut request = whole(desired);
-    if shards.are_several() {
-        restore_secrets(shards, &mut request.settings);
-    }
-    request
+fn origin(file: &Backup) -> Option<String> {
+    file.origin.as_ref().map(|it| escape(&it.to_string()))
 }
 
 fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
-    let (file, kept) = arguments.desired.read(&shards.first())?;
-    let desired = file.settings.clone();
-    let request = for_all(shards, &desired);
-    if !arguments.desired.force && arguments.if_revision.is_none() {
-        outdated::refuse_own_file(&shards.first(), &arguments.desired.file, &request)?;
+    let desired = &arguments.desired;
+    let file = desired.load()?;
+    let mut request = desired.request(shards, &file);
+    if desired.is_own_file() && !desired.force && arguments.if_revision.is_none() {
+        request.intent.get_or_insert_default().is_own_file = true;
+        // No shard may take a file that the first one refuses as outdated.
+        if shards.are_several() {
+            preview(&shards.first(), request.clone())?;
+        }
     }
+
     let apply = |socket: &Path, if_revision| {
-        let request = ChangeSettings { if_revision, ..request.clone() };
-        let mut answer = change(socket, request, &arguments.trial, "apply")?;
-        answer.notes.extend_from_slice(&kept);
-        Ok(answer)
+        change(socket, ChangeSettings { if_revision, ..request.clone() }, &arguments.trial, "apply")
     };
     // Each shard numbers its revisions itself, so the first shard decides for all. If that shard
     // already has the file, the command is being repeated for the others.
@@ -228,7 +277,8 @@ fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
     let mut answer =
         shards.each(|_, socket| first.take().map_or_else(|| apply(socket, None), Ok))?;
 
-    if file.is_complete() && !arguments.desired.force && !shards.are_several() {
+    answer.notes.extend(origin(&file));
+    if file.is_complete() && !desired.force && !arguments.trial.dry_run && !shards.are_several() {
         answer.notes.extend(super::credential::renew_restored(
             &shards.first(),
             file,
@@ -247,34 +297,53 @@ fn roll_back(
     trial: &ChangeOptions,
 ) -> Outcome {
     let socket = &shards.first();
-    let before = fetch(socket, false)?;
+    let before = find(socket, &[])?;
     // Repeating a rollback that has missed a shard must not undo it in the others.
     let is_rollback = |it: &Revision| it.revision == before.revision && it.was_rollback();
     let is_repeated =
         revision.is_none() && before.revisions.iter().any(is_rollback) && !are_known_equal(shards);
     let (mut first, mut note) = (None, "complete the rollback of shard 0".to_owned());
     if !is_repeated {
-        let revision = revision.unwrap_or(before.revision.saturating_sub(1));
-        if !force {
-            outdated::refuse_revision(socket, &before, revision)?;
-        }
-        let request = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
+        // The withdrawals during a trial are not what its author wants to undo.
+        let tried = before.revisions.iter().find(|it| it.confirm_within_s > 0);
+        let latest = tried.map_or(before.revision, |it| it.revision);
+        let revision = revision.unwrap_or(latest.saturating_sub(1));
+        let request = ChangeSettings { back_to: Some(revision), ..undoing(force) };
         note = format!("rollback to revision {revision}");
         let mut trial = trial.clone();
         if shards.are_several() {
             note += " of shard 0";
             trial.note = trial.note.map(|own| format!("{note}: {own}"));
         }
-        let credentials =
-            if force { None } else { outdated::credentials_since(socket, &before, revision)? };
-        let mut answer = change(socket, request, &trial, &note)?;
-        if let Some(credentials) = credentials {
-            answer.notes.extend(outdated::reinstall(socket, &credentials, &trial)?);
+        let answer = change(socket, request, &trial, &note)?;
+        // A dry run leaves no result that the other shards could preview.
+        if trial.dry_run {
+            return Ok(answer);
         }
         first = Some(answer);
     }
     let copy = |to: &Path| change(to, whole(&as_map(&fetch(socket, true)?)), trial, &note);
     shards.each(|_, to| first.take().map_or_else(|| copy(to), Ok))
+}
+
+fn revert(shards: &Shards, revision: u64, force: bool, mut trial: ChangeOptions) -> Outcome {
+    if shards.are_several() {
+        return Err(Fault::of(
+            FailureCode::NotApplicable,
+            "a revision cannot be reverted in a cluster with shards, whose histories may differ",
+            "use `holdfast config rollback`, or make the opposite change",
+        ));
+    }
+
+    // A strict change is also refused if the daemon is too old to know `revert`.
+    trial.consent.strict = true;
+    let request = ChangeSettings { revert: Some(revision), ..undoing(force) };
+    change(&shards.first(), request, &trial, &format!("revert revision {revision}"))
+}
+
+fn undoing(force: bool) -> ChangeSettings {
+    let intent = Intent { keeps_present: !force, ..Intent::default() };
+    ChangeSettings { intent: Some(intent), ..ChangeSettings::default() }
 }
 
 fn are_known_equal(shards: &Shards) -> bool {
@@ -294,7 +363,12 @@ fn whole(settings: &SettingMap) -> ChangeSettings {
 
 fn show(socket: &Path, new_names: bool) -> Outcome {
     let settings = fetch(socket, false)?;
-    let mut answer = Answer::new(as_file(&settings, new_names).to_string(), &settings)?;
+    let header = match settings.revision {
+        0 => String::new(),
+        revision => format!("{REVISION_COMMENT}{revision}\n"),
+    };
+
+    let mut answer = Answer::new(header + as_file(&settings, new_names).as_str(), &settings)?;
     answer.notes.push(if settings.revision == 0 {
         "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
     } else {
@@ -317,9 +391,17 @@ fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
     render(&as_map(settings))
 }
 
-fn log(socket: &Path, width: Width) -> Outcome {
-    let settings = fetch_any(socket, false)?;
-    Answer::new(revisions(&settings, width), &settings.revisions)
+fn log(socket: &Path, all: bool, width: Width) -> Outcome {
+    let mut settings = fetch_any(socket, false)?;
+    let (count, mut notes) = (settings.revisions.len(), Vec::new());
+    if !all && count > REVISIONS_SHOWN {
+        settings.revisions.truncate(REVISIONS_SHOWN);
+        notes.push(format!(
+            "showing {REVISIONS_SHOWN} of {count} revisions; add --all for the others"
+        ));
+    }
+
+    Ok(Answer { notes, ..Answer::new(revisions(&settings, width), &settings.revisions)? })
 }
 
 fn export(socket: &Path, file: &Path, new_names: bool) -> Outcome {

@@ -85,9 +85,12 @@ impl Command {
             | Self::Target(Target::List(_))
             | Self::Store(Store::List(_))
             | Self::Cluster(Cluster::Status(_) | Cluster::Renew(_))
-            | Self::Config(Config::Diff { .. } | Config::Apply(_) | Config::Rollback { .. }) => {
-                Scope::Merged
-            }
+            | Self::Config(
+                Config::Diff { .. }
+                | Config::Apply(_)
+                | Config::Rollback { .. }
+                | Config::Revert { .. },
+            ) => Scope::Merged,
             Self::Sa(Sa::Close(_) | Sa::Rekey(_))
             | Self::Service(Service::Drain { .. } | Service::Undrain { .. })
             | Self::Target(Target::ForgetAgent { .. })
@@ -99,7 +102,7 @@ impl Command {
                 | Cluster::Cancel
                 | Cluster::Finalize,
             )
-            | Self::Config(Config::Reload(_) | Config::Confirm | Config::Log)
+            | Self::Config(Config::Reload(_) | Config::Confirm | Config::Log { .. })
             | Self::Crl(_)
             | Self::Handover(_)
             | Self::Events(_)
@@ -134,9 +137,9 @@ impl Command {
     /// Returns whether this command changes something that concerns every shard.
     fn is_change(&self) -> bool {
         match self {
-            Self::Config(Config::Apply(_) | Config::Rollback { .. })
+            Self::Config(Config::Apply(_) | Config::Rollback { .. } | Config::Revert { .. })
             | Self::Cluster(Cluster::Renew(_)) => true,
-            Self::Config(Config::Log)
+            Self::Config(Config::Log { .. })
             | Self::Crl(Crl::List)
             | Self::Events(_)
             | Self::Log(_)

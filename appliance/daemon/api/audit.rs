@@ -270,7 +270,7 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
             let details = json!({
                 "settings": names, "whole": it.whole, "rollback_to": it.back_to,
                 "note": clipped(&it.note), "confirm_within_s": it.confirm_within_s,
-                "preview": it.is_dry_run(),
+                "revert": it.revert, "preview": it.is_dry_run(),
             });
             (CONFIG_CHANGE, details)
         }

@@ -6,7 +6,7 @@
 
 use crate::config::shared::text_of;
 use holdfast_api as api;
-use holdfast_cluster::{Setting, SettingMap, Settings};
+use holdfast_cluster::{Revision, Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of bytes of the digest that is shown in place of a secret in the configuration.
 const DIGEST_BYTES: usize = 12;
+
+/// The number of recent revisions in the answer to a request for only some settings.
+const RECENT_REVISIONS: u64 = 50;
 
 /// The HMAC keys for the digests that are shown in place of secrets in the configuration.
 #[derive(Debug)]
@@ -87,8 +90,12 @@ pub fn settings_request(
         })?;
         texts.push((name, rank, text));
     }
-    let requested = match change.back_to {
-        Some(revision) => RequestedSettings::BackTo(revision),
+    let requested = match change
+        .back_to
+        .map(RequestedSettings::BackTo)
+        .or(change.revert.map(RequestedSettings::Revert))
+    {
+        Some(undoing) => undoing,
         None if change.whole => {
             let setting = |(name, rank, text): (String, u64, Option<SecretBytes>)| {
                 Some((name, Setting::new(rank, text?)))
@@ -206,33 +213,53 @@ pub fn shown_settings(
         let text = (!setting.is_encrypted()).then_some(text);
         api::Setting { name: name.clone(), rank: setting.rank(), text }
     });
-    let on_trial = settings.first_on_trial().zip(settings.on_trial_s());
-    let revisions = settings.revisions().rev().map(|revision| api::Revision {
-        revision: revision.generation,
-        unix_s: revision.metadata.unix_s,
-        note: revision.metadata.note.clone(),
-        author: revision.metadata.author.clone(),
-        is_rollback: revision.metadata.is_rollback,
-        previous_common: revision.undo.get("addresses.common").and_then(|it| {
-            stored::find(text_of(it.as_ref()?), holdfast_options::daemon::addresses::COMMON)?
-                .strings()
-                .pop()
-                .map(Into::into)
-        }),
-        changed: revision.undo.keys().take_while(|_| only.is_none()).cloned().collect(),
-        confirm_within_s: match on_trial {
-            Some((first, within_s)) if revision.generation >= first => within_s,
-            _ => 0,
-        },
-    });
+    // Clients learn from these revisions whether a trial is running.
+    let (older, tried) =
+        (settings.generation().saturating_sub(RECENT_REVISIONS), settings.last_on_trial());
+    let is_shown =
+        |it: &Revision| only.is_none() || it.generation > older || Some(it.generation) == tried;
+
     api::Settings {
         revision: settings.generation(),
         used_revision: used,
         problem: problem.unwrap_or_default(),
         at_next_start,
         settings: shown.collect(),
-        revisions: revisions.collect(),
+        revisions: shown_revisions(&settings, only.is_none(), is_shown),
     }
+}
+
+/// Converts revisions to their API form, the newest first. `with_names` adds the changed settings.
+pub fn shown_revisions(
+    settings: &Settings,
+    with_names: bool,
+    is_shown: impl Fn(&Revision) -> bool,
+) -> Vec<api::Revision> {
+    let on_trial = settings.first_on_trial().zip(settings.on_trial_s());
+    let revisions =
+        settings.revisions().rev().filter(|it| is_shown(it)).map(|revision| api::Revision {
+            revision: revision.generation,
+            unix_s: revision.metadata.unix_s,
+            note: revision.metadata.note.clone(),
+            author: revision.metadata.author.clone(),
+            is_rollback: revision.metadata.is_rollback,
+            previous_common: revision.undo.get("addresses.common").and_then(|it| {
+                stored::find(text_of(it.as_ref()?), holdfast_options::daemon::addresses::COMMON)?
+                    .strings()
+                    .pop()
+                    .map(Into::into)
+            }),
+            changed: revision.undo.keys().take_while(|_| with_names).cloned().collect(),
+            confirm_within_s: match on_trial {
+                Some((first, within_s))
+                    if revision.generation >= first && !revision.metadata.keeps_trial =>
+                {
+                    within_s
+                }
+                _ => 0,
+            },
+        });
+    revisions.collect()
 }
 
 #[cfg(test)]

@@ -6,10 +6,13 @@ use super::{Controller, ControllerError};
 
 use crate::common::clock;
 use crate::daemon::api::{Access, refusal, unauthenticated};
-use crate::daemon::settings::{ChangeBody, Job, QueuedChange, TaskResult, Translated};
+use crate::daemon::settings::{
+    ChangeBody, Job, QueuedChange, Surroundings, TaskResult, Translated,
+};
 use holdfast_api::{ChangeSettings, Failure, FailureCode, ResponseKind};
 use holdfast_member::limits::SETTINGS_INLINE_MAX;
 use holdfast_member::{Discarded, Input, ReadingPurpose, SettingsReply};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl Controller {
@@ -97,14 +100,14 @@ impl Controller {
         // can overtake them.
         let is_small = !change.whole
             && change.back_to.is_none()
+            && change.revert.is_none()
             && change.settings.len() <= SETTINGS_INLINE_MAX;
         if !(change.is_dry_run() && is_small) {
             return self.queue_change(id, ChangeBody::Decoded(change));
         }
         let settings = Arc::clone(self.parts.member.state().settings());
         if self.parts.server.bearer_of_request(id).is_some() {
-            let preview = QueuedChange { body: ChangeBody::Decoded(change), base: settings };
-            return self.attempt_change(id, Arc::new(preview));
+            return self.attempt_change(id, self.queued(ChangeBody::Decoded(change)));
         }
         let caller = self.parts.server.caller_of_request(id);
         self.translate(id, Job::By(caller, Box::new(Job::Change(change, settings))));
@@ -117,12 +120,31 @@ impl Controller {
             let failure = Failure::temporary("too many configuration changes are waiting");
             return self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
         }
-        let base = Arc::clone(self.parts.member.state().settings());
-        if let Some(change) =
-            self.changes.push(clock::now(), id, Arc::new(QueuedChange { body, base }))
-        {
+        let change = self.queued(body);
+        if let Some(change) = self.changes.push(clock::now(), id, change) {
             self.attempt_change(id, change);
         }
+    }
+
+    /// Adds the cluster's present state to a request.
+    fn queued(&self, body: ChangeBody) -> Arc<QueuedChange> {
+        let (state, config) = (self.parts.member.state(), &self.parts.config);
+        let membership = state.membership();
+
+        // The log of an earlier release may have no records of the founding members.
+        let recorded = membership.records().map(|(id, it)| (id.0, it.address.clone()));
+        let configured = config.cluster.members.iter().map(|it| (it.id, it.address.to_string()));
+        let members = configured
+            .filter(|(id, _)| !membership.is_retired(holdfast_cluster::MemberId(*id)))
+            .chain(recorded);
+        let members = members.map(|(id, it)| (id, it.parse::<SocketAddr>().ok().map(|it| it.ip())));
+
+        let surroundings = Surroundings {
+            level: membership.level(),
+            members: members.collect(),
+            data_dir: config.member.data_dir.clone(),
+        };
+        Arc::new(QueuedChange { body, base: Arc::clone(state.settings()), surroundings })
     }
 
     /// Starts the configuration change whose turn has come, or refuses one that has waited too long.

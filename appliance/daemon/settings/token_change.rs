@@ -43,14 +43,14 @@ pub(super) fn check(
             });
         }
     }
-    // A change without effect is refused too, or the answer would confirm a guessed secret.
-    if let Some(revision) = settings.first_on_trial().filter(|_| !change.is_dry_run()) {
-        let message = format!("revision {revision} is on trial, and a token may not confirm it");
-        let fix =
-            "wait until its author runs `holdfast config confirm`, or until it is rolled back";
-        return Err(Failure::of(FailureCode::InProgress, &message, fix));
-    }
     Ok(())
+}
+
+/// Returns the refusal of a change that would confirm the trial of `revision`.
+pub(super) fn on_trial(revision: u64) -> Failure {
+    let message = format!("revision {revision} is on trial, and a token may not confirm it");
+    let fix = "wait until its author runs `holdfast config confirm`, or until it is rolled back";
+    Failure::of(FailureCode::InProgress, &message, fix)
 }
 
 /// Adds the option at fault to the members' refusal of a change, which is only a sentence.

@@ -8,6 +8,7 @@
 //! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
+use super::outdated::{self, Kept, Surroundings};
 use super::{CertificateOrder, Review, RunningCheck, token_change};
 use crate::common::audit::Caller;
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
@@ -31,6 +32,8 @@ const JOBS_MAX: usize = 128;
 /// The number of settings for which the thread that hides secrets in the configuration pauses one
 /// millisecond after a job. The pause is at least one millisecond.
 const SETTINGS_PER_MS: usize = 256;
+/// The subject of a conflict that is not about one entry.
+const EVERYTHING: &str = "the configuration";
 
 /// An operator's configuration change, which is kept until it has had its turn.
 #[derive(Debug)]
@@ -39,6 +42,8 @@ pub struct QueuedChange {
     pub body: ChangeBody,
     /// The configuration at the time when the request arrived.
     pub base: Arc<Settings>,
+    /// The other facts at that time.
+    pub surroundings: Surroundings,
 }
 
 impl QueuedChange {
@@ -134,6 +139,13 @@ pub enum Translated {
     Conflict(String),
     /// The refusal of a request of the HTTPS API.
     Refused(api::Failure),
+}
+
+impl Translated {
+    /// Returns whether this is a withdrawal that leaves the running trial unconfirmed.
+    fn keeps_trial(&self, level: u32) -> bool {
+        matches!(self, Self::Change(Ok(it)) if it.preview.keeps_trial(level))
+    }
 }
 
 /// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
@@ -243,14 +255,8 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
                 check.settings.active().len(),
             )
         }
-        Job::Change(mut change, settings) => {
-            let (size, review) = (change.settings.len(), Review::of(&change));
-            let released = to_released_spelling(&mut change.settings);
-            let params = released.and_then(|()| settings_request(change, &settings, keys));
-            (
-                Translated::Change(params.and_then(|request| prepare(request, review, &settings))),
-                size,
-            )
+        Job::Change(change, settings) => {
+            translate_change(change, &settings, &Surroundings::default(), keys)
         }
         Job::Attempt(queued, settings) => {
             let change = match &queued.body {
@@ -268,7 +274,16 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             if let Some(what) = overwritten(&change, &queued.base, &settings) {
                 return (Translated::Conflict(what), 0);
             }
-            translate(Job::Change(change, settings), keys)
+
+            // A permanent change would confirm a trial that its author cannot have seen.
+            let meets_trial = is_overtaken(&change, &queued.base, &settings)
+                && change.confirm_within_s == 0
+                && settings.first_on_trial().is_some();
+            let (result, size) = translate_change(change, &settings, &queued.surroundings, keys);
+            if meets_trial && !result.keeps_trial(queued.surroundings.level) {
+                return (Translated::Conflict(EVERYTHING.to_owned()), size);
+            }
+            (result, size)
         }
         Job::By(caller, job) => {
             let (mut result, size) = translate(*job, keys);
@@ -283,7 +298,13 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             if let Err(failure) = token_change::check(&queued.body, &settings, keys) {
                 return (Translated::Refused(failure), 0);
             }
+            let trial = settings.first_on_trial().filter(|_| !queued.is_preview());
+            let level = queued.surroundings.level;
             let (mut result, size) = translate(Job::Attempt(queued, settings), keys);
+            if let Some(revision) = trial.filter(|_| !result.keeps_trial(level)) {
+                return (Translated::Refused(token_change::on_trial(revision)), size);
+            }
+
             if let Translated::Change(Ok(submission)) = &mut result
                 && let Some(request) = &mut submission.change
             {
@@ -304,20 +325,49 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
     }
 }
 
+fn translate_change(
+    mut change: api::ChangeSettings,
+    settings: &Settings,
+    surroundings: &Surroundings,
+    keys: &DigestKeys,
+) -> (Translated, usize) {
+    let (size, mut review) = (change.settings.len(), Review::of(&change));
+    let invalid = |why| Translated::Change(Err(why));
+
+    let steps = || {
+        to_released_spelling(&mut change.settings).map_err(invalid)?;
+        let kept = Kept::take_from(&mut change, settings, &surroundings.members)
+            .map_err(Translated::Refused)?;
+
+        let mut request =
+            settings_request(change, settings, keys).map_err(invalid)?.prepared(settings);
+        kept.apply(&mut request, &mut review, settings);
+        outdated::check_file(&mut request, &mut review, settings, surroundings)
+            .map_err(Translated::Refused)?;
+
+        Ok(Translated::Change(prepare(request, review, settings)))
+    };
+    (steps().unwrap_or_else(|refusal: Translated| refusal), size)
+}
+
+/// Returns whether revisions have followed the client's read, or else the change's arrival at `base`.
+fn is_overtaken(change: &api::ChangeSettings, base: &Settings, now: &Settings) -> bool {
+    let has_old_read = change.read_revision.is_some_and(|read| read < base.generation());
+    // The member checks an expected revision.
+    let is_exempt = change.is_dry_run() || change.if_revision.is_some();
+    !is_exempt && (has_old_read || base.generation() != now.generation())
+}
+
 /// Names what `change` would overwrite of the edits since its client's read, or else since its
 /// arrival at `base`. A client edits an entry by sending all of it back, so a waiting `user passwd`
 /// would otherwise revive a user who was just removed.
 fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) -> Option<String> {
     let read = change.read_revision.filter(|read| *read < base.generation());
-    let is_overtaken = base.generation() != now.generation();
-    // The member checks an expected revision.
-    if change.is_dry_run() || change.if_revision.is_some() || read.is_none() && !is_overtaken {
+    if !is_overtaken(change, base, now) {
         return None;
     }
-    let everything = Some("the configuration".to_owned());
-    // A permanent change would confirm a trial that its author cannot have seen.
-    let ends_trial = change.confirm_within_s == 0 && now.first_on_trial().is_some();
-    if change.back_to.is_some() || ends_trial {
+    let everything = Some(EVERYTHING.to_owned());
+    if change.back_to.is_some() {
         return everything;
     }
     // A whole file is meant to replace everything.
@@ -420,8 +470,11 @@ mod tests {
         };
         let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0 };
         let conflicts = |change| {
-            let queued =
-                QueuedChange { body: ChangeBody::Decoded(change), base: Arc::clone(&base) };
+            let queued = QueuedChange {
+                body: ChangeBody::Decoded(change),
+                base: Arc::clone(&base),
+                surroundings: Surroundings::default(),
+            };
             let job = Job::Attempt(Arc::new(queued), Arc::clone(state.settings()));
             matches!(translate(job, &keys).0, Translated::Conflict(_))
         };
@@ -429,8 +482,11 @@ mod tests {
         assert!(conflicts(edit("user.Ann")));
         assert!(conflicts(api::ChangeSettings { back_to: Some(0), ..Default::default() }));
         assert!(!conflicts(edit("user.bob")));
-        let queued =
-            QueuedChange { body: ChangeBody::Decoded(edit("user.bob")), base: Arc::clone(&base) };
+        let queued = QueuedChange {
+            body: ChangeBody::Decoded(edit("user.bob")),
+            base: Arc::clone(&base),
+            surroundings: Surroundings::default(),
+        };
         let job = Job::ByToken("ci".into(), Arc::new(queued), Arc::clone(state.settings()));
         let Translated::Change(Ok(submission)) = translate(job, &keys).0 else { panic!() };
         assert!(
@@ -447,7 +503,10 @@ mod tests {
         let command = SettingsCommand::Propose { generation: 2, edits, is_last: true, metadata };
         state.apply(4, &Command::Settings { owner, command });
         state.apply(5, &Command::Settings { owner, command: SettingsCommand::Activate(2) });
-        assert!(overwritten(&edit("user.bob"), &base, state.settings()).is_some(), "a trial began");
+        let body = ChangeBody::Decoded(edit("user.bob"));
+        let queued = QueuedChange { body, base, surroundings: Surroundings::default() };
+        let job = Job::Attempt(Arc::new(queued), Arc::clone(state.settings()));
+        assert!(matches!(translate(job, &keys).0, Translated::Conflict(_)), "a trial began");
 
         for generation in 3..=60 {
             let texts = [(format!("user.u{generation}"), Some(b"a = 1"[..].into()))];

@@ -420,3 +420,42 @@ fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
         assert_eq!(cluster.export(member, &format!("again-{member}.toml")), before);
     }
 }
+
+#[test]
+fn undoing_a_change_keeps_the_changes_and_withdrawals_of_others() {
+    let cluster = Cluster::started(231);
+    let standby = others(cluster.wait_for_owner(&[1, 2, 3]))[0];
+    cluster.wait_for_revision(1);
+    let run = |line: &str, expected_code, expected: &str| {
+        let (code, output) = cluster.run_cli(standby, &Vec::from_iter(line.split(' ')));
+        assert!(code == Some(expected_code) && output.contains(expected), "{line}: {output}");
+        output
+    };
+
+    run("user add bob --generate-password", 0, "revision 2");
+    run("connection add road --set tunnel_mtu=1300", 0, "revision 3");
+    run("connection add road --set dpd_interval_s=17", 0, "revision 4");
+    run("user passwd bob --generate-password", 0, "revision 5");
+    run("config rollback 2 --dry-run", 0, "replaced password of user.bob");
+    run("config revert 5", 1, "credential_revived");
+    run("config revert 2", 1, "user.bob (revision 5)");
+    run("config revert 3 --dry-run", 0, "~ connection.road");
+    run("config revert 3", 0, "revision 6 is in force");
+    assert!(!run("config show --new-names", 0, "dpd_interval_s = 17").contains("1300"));
+
+    let file = cluster.write_shown(standby);
+    let (shown, apply) =
+        (fs::read_to_string(&file).unwrap(), format!("config apply {}", file.display()));
+    for edited in ["_s = 18", "_s = 17"] {
+        fs::write(&file, shown.replace("_s = 17", edited)).unwrap();
+        run(&format!("{apply} --strict"), 0, "is in force");
+    }
+    run("target weight web1 3", 0, "revision 9");
+    run(&format!("{apply} --dry-run"), 0, "undoes later changes to target.web1");
+    run(&format!("{apply} --strict"), 1, "file_outdated");
+
+    run(&format!("{apply} --confirm-within 1h"), 0, "config revert 10");
+    run("user remove bob", 0, "the trial of revision 10 still waits");
+    run("config rollback --strict", 0, "ends the trial of revision 10");
+    assert!(!run("config show", 0, "weight = 3").contains("bob"));
+}

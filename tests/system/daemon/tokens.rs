@@ -177,6 +177,11 @@ fn token_edits_entries_in_parallel_but_gets_no_secret_no_file_and_no_trial() {
 
     run(&cluster, owner, &["user", "remove", "u00", "--confirm-within", "1h"]);
     users.gets(user(20), "in_progress");
+    let mut removal = change("user.u01", "");
+    removal.settings[0].text = None;
+    users.gets(RequestKind::ChangeSettings(removal), "ok");
+    users.gets(put("user.u02", "password = 'a lost phone'"), "ok");
+    users.gets(put("user.u03", "groups = ['admins']\npassword = 'a lost phone'"), "in_progress");
     run(&cluster, standby, &["config", "confirm"]);
     cluster.wait("the end of the trial", || (outcome(&users.ask(user(20))) == "ok").then_some(()));
 }

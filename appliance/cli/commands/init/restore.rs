@@ -5,12 +5,13 @@
 
 use super::{InitArguments, choose, floating};
 use crate::cli::answer::Fault;
-use crate::cli::backup::{Backup, FURTHER_ADDRESSES};
+use crate::cli::backup::Backup;
 use crate::cli::bootstrap::RemoteAccess;
 use crate::cli::commands::cluster::floating::MovedBy;
 use crate::cli::host_setup::network::{HostNetwork, Uplink};
 use crate::cli::render::escape;
 use crate::common::pki::gateway_ca;
+use crate::common::placement::FURTHER_ADDRESSES;
 use crate::common::plural::counted;
 use crate::common::socket_access::find_group;
 use crate::config::Prefix;

@@ -1,0 +1,368 @@
+//! Keeps a file or a revision from earlier in a cluster's life from taking its service away.
+
+use super::Review;
+use crate::common::applied_record::Record;
+use crate::common::pki::gateway_ca::{
+    self, days_left, have_same_key, is_due, precedes, public_name,
+};
+use crate::common::placement::{FURTHER_ADDRESSES, PLACEMENT};
+use crate::config::shared::{shown_name, text_of};
+use crate::daemon::api::shown_revisions;
+use holdfast_api::{
+    ChangeSettings, Failure, FailureCode, Finding, FindingCode, Revision, Severity,
+};
+use holdfast_cluster::{Setting, SettingMap, Settings};
+use holdfast_member::{SettingsRequest, outdated_file};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use time::OffsetDateTime;
+use toml::Table;
+
+const COMMON: &str = "addresses.common";
+const IDENTITY: &str = "ike.local_id";
+const CREDENTIALS: &str = "credential.";
+const INSIDE: &str = "addresses.inside";
+/// The settings that adapt a gateway to its network's habits, such as proxy ARP.
+const PROBES: [&str; 2] = ["addresses.conflict_probes", "addresses.path_tests"];
+
+/// The address of each member's machine, by member ID.
+type Members = BTreeMap<u64, Option<IpAddr>>;
+
+/// The facts beside the configuration on which the checks of a change depend.
+#[derive(Debug, Default)]
+pub struct Surroundings {
+    /// The cluster's feature level.
+    pub level: u32,
+    /// The cluster's members.
+    pub members: Members,
+    /// This member's data directory.
+    pub data_dir: PathBuf,
+}
+
+/// The settings that keep their present values, and the findings that say so.
+#[derive(Debug, Default)]
+pub(super) struct Kept {
+    names: Vec<String>,
+    findings: Vec<Finding>,
+}
+
+impl Kept {
+    /// Finds what the gateway has outgrown in a file or in an earlier revision. This comes before the
+    /// digests are resolved, because that of a replaced key no longer can be.
+    pub(super) fn take_from(
+        change: &mut ChangeSettings,
+        settings: &Settings,
+        members: &Members,
+    ) -> Result<Self, Failure> {
+        let (mut kept, running) = (Self::default(), settings.active());
+        let Some(intent) = change.intent.as_ref().filter(|it| it.keeps_present) else {
+            return Ok(kept);
+        };
+
+        // The member refuses a revision that is not in the history.
+        if let Some(revision) = change.back_to {
+            refuse_machine_address(settings, members, revision, u64::MAX)?;
+            kept.add_certificates(&settings.as_of(revision).unwrap_or_default(), running, false);
+        } else if let Some(revision) = change.revert {
+            let previous = revision.saturating_sub(1);
+            refuse_machine_address(settings, members, previous, revision)?;
+
+            let mut before = settings.as_of(previous).unwrap_or_default();
+            before.retain(|name, _| {
+                !name.starts_with(CREDENTIALS)
+                    || settings.revision(revision).is_some_and(|it| it.undo.contains_key(name))
+            });
+            kept.add_certificates(&before, running, false);
+        } else if change.whole && settings.generation() > 0 {
+            kept.add_from_file(change, settings, members, intent.is_restore)?;
+            change.settings.retain(|it| !kept.names.contains(&it.name));
+        }
+        Ok(kept)
+    }
+
+    fn add_from_file(
+        &mut self,
+        file: &ChangeSettings,
+        settings: &Settings,
+        members: &Members,
+        is_backup: bool,
+    ) -> Result<(), Failure> {
+        let running = settings.active();
+        let matters =
+            |name: &str| ["addresses.", "nat.", CREDENTIALS].iter().any(|it| name.starts_with(it));
+        let desired: SettingMap = file
+            .settings
+            .iter()
+            .filter(|it| matters(&it.name))
+            .filter_map(|it| {
+                Some((it.name.clone(), Setting::new(it.rank, it.text.as_ref()?.as_bytes().into())))
+            })
+            .collect();
+
+        let lacks_users = || {
+            let names: BTreeSet<_> = file.settings.iter().map(|it| &it.name).collect();
+            running.with_prefix("user.").any(|(name, _)| !names.contains(name))
+        };
+        let is_outgrown = || {
+            let history = shown_revisions(settings, false, |it| {
+                it.generation == 1 || it.undo.contains_key(COMMON)
+            });
+            is_address_outgrown(&desired, running, members, &history, lacks_users)
+        };
+        if !desired.contains_key(INSIDE)
+            && !running.contains_key(INSIDE)
+            && (is_backup || is_outgrown()?)
+        {
+            self.add_address(&desired, running);
+        }
+
+        // A new gateway has no users' profiles to protect, and takes over the file's.
+        if settings.generation() > 1 {
+            self.add_certificates(&desired, running, is_backup);
+        }
+        Ok(())
+    }
+
+    fn add_address(&mut self, desired: &SettingMap, running: &SettingMap) {
+        let names = PLACEMENT.into_iter().chain(FURTHER_ADDRESSES).chain(PROBES);
+        let differing: Vec<_> =
+            names.filter(|name| desired.get(*name) != running.get(*name)).collect();
+        if differing.is_empty() {
+            return;
+        }
+
+        let present = address_option(running, "common").unwrap_or_default();
+        let what = format!("the gateway keeps its address ({present}) and its network");
+        self.add(&differing, what, "add --force to use the file's");
+    }
+
+    /// Keeps each valid certificate whose predecessor in `desired` would lock users out. A file that
+    /// may have been edited can still return to a usable certificate from another CA.
+    fn add_certificates(&mut self, desired: &SettingMap, running: &SettingMap, is_backup: bool) {
+        let now = OffsetDateTime::now_utc();
+        for (name, _) in running.with_prefix(CREDENTIALS) {
+            let Some((old, present)) = certificate(desired, name).zip(certificate(running, name))
+            else {
+                continue;
+            };
+            let is_own = public_name(&old).and(public_name(&present)).is_some();
+            let is_replaced = is_own && !have_same_key(&old, &present);
+            let is_spent = days_left(&old, now).is_none()
+                || is_own && is_due(&old, now) && !is_due(&present, now);
+
+            if precedes(&old, &present)
+                && days_left(&present, now).is_some()
+                && (is_backup || is_replaced || is_spent)
+            {
+                let what = format!("{name} keeps its newer certificate");
+                self.add(&[name], what, "--force restores the previous one");
+                if is_backup || public_name(&old) != public_name(&present) {
+                    self.names.push(IDENTITY.to_owned());
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, names: &[&str], what: String, remedy: &str) {
+        let finding = Finding::new(FindingCode::PresentKept, Severity::Warning, what, remedy);
+        self.findings.push(finding.about(names.iter().map(|it| shown_name(it))));
+        self.names.extend(names.iter().map(|it| (*it).to_owned()));
+    }
+
+    /// Takes the kept settings out of a prepared request.
+    pub(super) fn apply(
+        self,
+        request: &mut SettingsRequest,
+        review: &mut Review,
+        settings: &Settings,
+    ) {
+        if !self.names.is_empty() {
+            request.leave_out(&self.names, settings);
+            review.findings.extend(self.findings);
+        }
+    }
+}
+
+/// Checks a prepared request for the later changes that its file would undo.
+pub(super) fn check_file(
+    request: &mut SettingsRequest,
+    review: &mut Review,
+    settings: &Settings,
+    surroundings: &Surroundings,
+) -> Result<(), Failure> {
+    let Review { intent, findings, .. } = review;
+    if intent.is_own_file
+        && let Some(record) = Record::load(&surroundings.data_dir)
+    {
+        refuse_own_file(request, &record)?;
+    }
+
+    if let Some((saved, after)) = intent.file_revision.zip(request.resulting_settings()) {
+        findings.extend(outdated_file(settings, after, saved, intent.file_id));
+        request.set_file_id(intent.file_id);
+    }
+    Ok(())
+}
+
+/// Returns a refusal with the code that scripts know from the command's own checks.
+fn refusal(why: &str, remedy: &str) -> Failure {
+    Failure::of(FailureCode::CommandFailed, &format!("nothing has changed: {why}"), remedy)
+}
+
+/// Returns whether `common` cannot float. The only value that is not an address refers to the machine.
+fn is_machine(common: &str, members: &Members) -> bool {
+    common
+        .parse::<IpAddr>()
+        .ok()
+        .is_none_or(|common| members.values().any(|it| *it == Some(common)))
+}
+
+/// Returns the options of a setting. The result is empty if there is no such setting.
+fn options_of(settings: &SettingMap, name: &str) -> Table {
+    settings.get(name).and_then(|it| text_of(it).parse().ok()).unwrap_or_default()
+}
+
+/// Returns the text of an option in `[addresses]`.
+fn address_option(settings: &SettingMap, option: &str) -> Option<String> {
+    Some(options_of(settings, &format!("addresses.{option}")).get(option)?.as_str()?.to_owned())
+}
+
+fn certificate(settings: &SettingMap, name: &str) -> Option<String> {
+    Some(options_of(settings, name).get("certificate")?.as_str()?.to_owned())
+}
+
+/// Returns whether the file's address is from before the cluster grew. Fails if an old export cannot
+/// be told from an edit.
+fn is_address_outgrown(
+    desired: &SettingMap,
+    running: &SettingMap,
+    members: &Members,
+    history: &[Revision],
+    lacks_users: impl FnOnce() -> bool,
+) -> Result<bool, Failure> {
+    let both = address_option(desired, "common").zip(address_option(running, "common"));
+    let Some((old, present)) = both.filter(|(old, present)| old != present) else {
+        return Ok(false);
+    };
+    let was_machine = history
+        .iter()
+        .any(|it| it.left_machine_address() && it.previous_common.as_ref() == Some(&old));
+    let may_be_old = match (was_machine || is_machine(&old, members), is_machine(&present, members))
+    {
+        (true, true) => false,
+        (true, false) if members.len() > 1 => return Ok(true),
+        // A single gateway may return to its own address, as in earlier releases.
+        (true, false) => old.parse::<IpAddr>().is_err() || !is_machine(&old, members),
+        // Earlier releases wrote the first machine's address and network. If neither the members nor the
+        // history know that machine any more, only the missing users distinguish its export from an edit.
+        (false, _) => {
+            let [had, has] =
+                [desired, running].map(|it| it.contains_key("addresses.outside_prefix"));
+            let is_forgotten =
+                !members.contains_key(&1) && history.iter().all(|it| it.revision != 1);
+            had && (!has || is_forgotten && lacks_users())
+        }
+    };
+    // The output of `config show` has no key.
+    let is_export = options_of(desired, gateway_ca::SETTING).contains_key("key");
+    if !(may_be_old && is_export) {
+        return Ok(false);
+    }
+    Err(refusal(
+        &format!("the file has common = {old:?} instead of {present:?}, and may be an old export"),
+        "copy [addresses] from `holdfast config show` into the file, or add --force to move the gateway",
+    ))
+}
+
+/// Refuses this member's own file if it would delete a user or a connection that a command has added.
+/// Commands never update that file.
+fn refuse_own_file(request: &SettingsRequest, record: &Record) -> Result<(), Failure> {
+    let is_peer = |name: &str| ["user.", "connection."].iter().any(|list| name.starts_with(list));
+    let undone = request
+        .edits()
+        .into_iter()
+        .find(|(name, text)| text.is_none() && is_peer(name) && record.lacks(name));
+    let Some((name, _)) = undone.filter(|_| record.in_force.is_some()) else { return Ok(()) };
+
+    Err(refusal(
+        &format!("this member's file is outdated, and would delete {}", shown_name(name)),
+        "run `holdfast config reload` to apply only the file's edits; or check `holdfast config diff FILE`, and add --force",
+    ))
+}
+
+/// Refuses to take a grown cluster back to a machine's own address, by undoing the revisions after
+/// `revision` up to `last`.
+fn refuse_machine_address(
+    settings: &Settings,
+    members: &Members,
+    revision: u64,
+    last: u64,
+) -> Result<(), Failure> {
+    let moves = shown_revisions(settings, false, |it| {
+        revision < it.generation && it.generation <= last && it.undo.contains_key(COMMON)
+    });
+    let first = moves.last().filter(|it| it.confirm_within_s == 0);
+    let running = settings.active();
+    let present = address_option(running, "common").filter(|_| !running.contains_key(INSIDE));
+    let Some((first, present)) = first.zip(present) else { return Ok(()) };
+
+    let was_machine = first.left_machine_address()
+        || first.previous_common.as_ref().is_some_and(|it| is_machine(it, members));
+    if !was_machine || members.len() < 2 || is_machine(&present, members) {
+        return Ok(());
+    }
+
+    let why = format!(
+        "revision {revision} lacks the floating address, at which peers reach this cluster"
+    );
+    Err(refusal(&why, &format!("undo only the revisions after {}, or add --force", first.revision)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::shared::Document;
+    use std::path::Path;
+
+    fn settings(text: &str) -> SettingMap {
+        Document::parse(text, Path::new("/")).unwrap().settings().clone()
+    }
+
+    #[test]
+    fn old_export_cannot_remove_the_floating_address_and_an_edit_can_change_it() {
+        let file = |common: &str, key: &str| {
+            settings(&format!(
+                "addresses = {{ common = '{common}', outside_prefix = '10.0.1.0/24' }}\n[[credential]]\nname = 'gateway'\n{key} = 'x'"
+            ))
+        };
+        let member = |id: u8| (id.into(), Some(IpAddr::from([10, 0, 1, id])));
+        let history = [Revision {
+            note: "floating address 10.0.1.100".to_owned(),
+            previous_common: Some("10.0.1.1".to_owned()),
+            ..Revision::default()
+        }];
+        for (common, key, ids, expected) in [
+            ("machine", "key", 1..3, Some(true)),
+            ("10.0.1.1", "key_digest", 1..3, Some(true)),
+            ("machine", "key", 1..2, None),
+            ("10.0.1.1", "key", 1..2, Some(false)),
+            ("10.0.1.1", "key", 2..3, None),
+            ("10.0.1.9", "key", 2..4, None),
+            ("10.0.1.1", "key", 2..4, Some(true)),
+            ("10.0.1.101", "key", 2..4, Some(false)),
+            ("10.0.1.101", "key", 1..3, Some(false)),
+            ("10.0.1.101", "key_digest", 2..4, Some(false)),
+        ] {
+            let members: Members = ids.map(member).collect();
+            let verdict = is_address_outgrown(
+                &file(common, key),
+                &file("10.0.1.100", key),
+                &members,
+                &history,
+                || common == "10.0.1.9",
+            );
+            assert_eq!(verdict.ok(), expected, "{common}, {key}");
+        }
+    }
+}
