@@ -25,7 +25,6 @@ use time::OffsetDateTime;
 
 /// The time before the expiry from which a standby renews, because the owner may lack the key.
 const STANDBY_RENEWAL_DAYS: i64 = 60;
-pub(super) const IDENTITY: &str = "ike.local_id";
 const USE_A_NAME: &str = "use the name of a [[credential]] in `holdfast config show`";
 
 #[derive(Debug, Subcommand)]
