@@ -145,9 +145,9 @@ enum Command {
     /// The command looks the flow up in both directions and sends no packet. Run it on the owner.
     /// The exit code is 3 if packets would be dropped in either direction.
     #[command(after_help = examples![
-        "holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443",
-        "holdfast explain udp 10.77.0.5:5000 198.51.100.100:53 --length 1480",
-        "holdfast explain icmp 10.77.0.5",
+        "holdfast explain tcp 10.213.0.5:40000 10.0.1.20:443",
+        "holdfast explain udp 10.213.0.5:5000 10.0.1.1:53 --length 1480",
+        "holdfast explain icmp 10.213.0.5 10.0.1.20",
     ])]
     Explain(explain::ExplainArguments),
     /// Manage IKEv2 connections, which define who may connect.
@@ -234,7 +234,7 @@ enum Command {
     /// List peers that failed to connect or log in, with the reasons.
     ///
     /// Run this command on the owner.
-    #[command(after_help = examples!["holdfast refusals", "holdfast refusals --where connection=road"])]
+    #[command(after_help = examples!["holdfast refusals", "holdfast refusals --where connection=people"])]
     Refusals(ListOptions),
     /// Show this member's events, such as failovers and SA changes.
     #[command(after_help = examples!["holdfast events --since 10m", "holdfast events --follow --json"])]
@@ -284,7 +284,7 @@ enum Command {
     ///
     /// The command also works before the daemon's first start. The exit code is 3 if a check finds
     /// a fault.
-    #[command(after_help = examples!["holdfast doctor", "holdfast doctor --config lab/m1/holdfast.toml"])]
+    #[command(after_help = examples!["holdfast doctor", "holdfast doctor --config /etc/holdfast/holdfast.toml"])]
     Doctor {
         /// This member's configuration file.
         #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]

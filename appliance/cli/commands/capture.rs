@@ -49,7 +49,7 @@ Filters:
 ",
     examples![
         "holdfast capture --drops --write drops.pcapng",
-        "holdfast capture --side inside --filter host 10.77.0.5 port 443 --write - | tshark -r -",
+        "holdfast capture --side inside --filter host 10.213.0.5 port 443 --write - | tshark -r -",
         "holdfast capture --filter reason replayed --count 10 --write replayed.pcapng",
     ]
 );

@@ -25,9 +25,9 @@ pub(super) enum ClientCommand {
     /// docs/clients.md for how to install it on each client.
     #[command(after_help = examples![
         "holdfast client profile people --for apple --output people.mobileconfig",
-        "holdfast client profile people --for apple --on-demand --trusted-wifi Office --output people.mobileconfig",
+        "holdfast client profile people --for apple --on-demand --trusted-wifi Office --output on-demand.mobileconfig",
         "holdfast client profile staff --for apple --user-certificate alice.p12 --output alice.mobileconfig",
-        "holdfast client profile road --for strongswan --with-key --output road.conf",
+        "holdfast client profile branch --for strongswan --with-key --output branch.conf",
     ])]
     Profile(ProfileArguments),
 }

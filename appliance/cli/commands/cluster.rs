@@ -79,8 +79,9 @@ pub(super) enum ClusterCommand {
     /// off the members, run the command with --dir where the key is, and leave it running until it
     /// has signed the new certificate.
     #[command(after_help = examples![
-        "holdfast cluster invite",
         "holdfast cluster invite --floating 10.0.1.100",
+        "# Once the cluster has a floating address",
+        "holdfast cluster invite",
         "holdfast cluster invite --replace 2",
         "holdfast cluster invite --target web1 --expires 10m",
         "# On the machine that has the CA, which need not be a member",

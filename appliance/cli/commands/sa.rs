@@ -36,7 +36,7 @@ pub(super) enum SaCommand {
     /// the reserved outbound sequence numbers. Inbound sequence numbers must be above IN SEQ FLOOR.
     /// IN SEQ MARK is the highest one so far, or during an upgrade the upper limit.
     #[command(after_help = examples![
-        "holdfast sa list --connection road",
+        "holdfast sa list --connection people",
         "holdfast sa list --sort -bytes_in --limit 10",
     ])]
     List {
@@ -55,7 +55,7 @@ pub(super) enum SaCommand {
     ///
     /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview
     /// the selection, run `holdfast sa list` with the same arguments.
-    #[command(after_help = examples!["holdfast sa rekey --connection road"])]
+    #[command(after_help = examples!["holdfast sa rekey --connection people"])]
     Rekey(Selection),
 }
 

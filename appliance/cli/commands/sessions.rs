@@ -29,7 +29,7 @@ use std::process::{Command, Stdio};
 /// The output is in UTC.
 #[derive(Debug, Args)]
 #[command(after_help = examples![
-    "holdfast sessions --address 10.77.0.9 --at 2026-03-17T14:30:00Z",
+    "holdfast sessions --address 10.213.0.9 --at 2026-03-17T14:30:00Z",
     "holdfast sessions --address 10.0.1.10 --port 61234 --at 2h",
     "holdfast sessions --since yesterday --where identity=alice",
 ])]

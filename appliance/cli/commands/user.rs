@@ -32,7 +32,7 @@ pub(super) enum UserCommand {
     #[command(after_help = examples!["holdfast user list"])]
     List(ListOptions),
     /// Add a user who can log in to connections with `auth = "eap"`.
-    #[command(after_help = examples!["holdfast user add alice --profile apple --generate-password --with-password", "holdfast user add alice --password-file alice.txt --group staff"])]
+    #[command(after_help = examples!["holdfast user add alice --profile apple --generate-password --with-password", "holdfast user add bob --password-file bob.txt --group staff"])]
     Add {
         #[command(flatten)]
         user: UserArguments,

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's helper fails its test")]
 
 mod edits;
+mod examples;
 mod old_backup;
 
 use holdfast_testbed::namespace::Namespace;
