@@ -138,6 +138,7 @@ def opentofu(trial: Trial) -> None:
     say("  A second partner with acme's network needs consent.")
     second = WORK / "second.tf"
     second.write_text(SECOND % "")
+    trial.tofu("init -plugin-dir=plugins")
     trial.tofu("apply -auto-approve -target=module.second", "addresses_taken", codes=(1,))
     expect("second" not in trial.partners(), "the refused partner exists")
     second.write_text(SECOND % '"addresses_taken", "login_lost"')

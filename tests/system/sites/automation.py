@@ -114,6 +114,8 @@ def expect_hazard(lab: Lab, api: Api, path: str, entry: object, code: str, statu
 
 
 def cause_hazards(lab: Lab, api: Api) -> None:
+    # With different metrics, one of the two would count as a backup tunnel.
+    api.ask("PUT config/connections/probe", ENTRIES["connections"])
     second = ENTRIES["connections"] | {"remote_id": "second.example", "psk": KEY[::-1]}
     expect_hazard(lab, api, "config/connections/second", second, "addresses_taken", 201)
 
