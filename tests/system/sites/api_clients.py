@@ -154,6 +154,8 @@ def opentofu(trial: Trial) -> None:
         "PUT config/connections/acme",
         {"remote_id": "acme.example", "local_ts": [f"{COMMON}/32"], "remote_ts": ["10.60.0.0/24"], "psk": KEY[::-1]},
     )
+    trial.tofu("apply -auto-approve -target=module.acme", "credential_revived", codes=(1,))
+    main.write_text(example.replace("secrets =", 'accept = ["credential_revived"]\n  secrets ='))
     trial.converge("0 added, 3 changed, 0 destroyed")
     expect(trial.api.ask("GET config/connections")["entries"] == before, "the edits are not repaired")
 
