@@ -2,7 +2,7 @@
 //!
 //! A new router or IPv6 address is passed to the running member. Listeners, filters and buffers
 //! depend on the IPv4 address, the MAC address and the MTU, and the daemon has dropped the
-//! privileges to open them again, so it restarts when one of these changes.
+//! privileges to open them again, so it restarts when one of these changes (invariant 10).
 
 use super::prerequisites::missing_devices;
 use crate::common::log;

@@ -216,7 +216,10 @@ impl AppliedFile {
             record.file.insert(name.clone(), digest.clone());
             known.insert(name, digest);
         }
-        record.file.retain(|name, _| file.contains_key(name) || in_force.contains_key(name));
+        // An entry that both have lost can be added again without a conflict.
+        for digests in [&mut record.file, known] {
+            digests.retain(|name, _| file.contains_key(name) || in_force.contains_key(name));
+        }
         self.note_options(&mut record, file, in_force);
         self.save(record)
     }
@@ -362,6 +365,18 @@ mod tests {
         in_force.insert("user.bob".to_owned(), Setting::new(1, b"name = 'bob'"[..].into()));
         record.follow_file(&path, &in_force).unwrap();
         assert!(record.followed.is_some_and(|last| last.in_force == in_force));
+    }
+
+    #[test]
+    fn entry_that_a_reload_has_removed_can_be_added_to_the_file_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut record = AppliedFile::load(dir.path(), 7);
+        let (with, without) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "1")]));
+        record.mark_applied(&with, Some(&with), NONE).unwrap();
+
+        record.follow(&without, &without).unwrap();
+        record.mark_applied(&without, Some(&without), NONE).unwrap();
+        assert_eq!(names(&record.edits_of(&with, Some(&without), NONE).unwrap()), [("b", true)]);
     }
 
     #[test]

@@ -117,14 +117,21 @@ impl Review {
     }
 }
 
-/// Returns whether a finding is the fault of a connection whose SAs the change closes.
+/// Returns whether a finding is the fault of a connection whose SAs the change closes, or which
+/// cuts hosts of the inside network off from other peers.
 fn stops_traffic(finding: &Finding, plan: &SettingsPlan) -> bool {
     let is_fault = finding.is_hazard() && FATAL_FAULTS.iter().any(|it| it.name() == finding.code);
     let mut connections = finding.subjects.iter().filter_map(|it| it.strip_prefix("connection."));
     let loses_sas =
         |name| plan.ends.binary_search_by_key(&name, |it| it.connection.as_str()).is_ok();
 
-    is_fault && connections.any(loses_sas)
+    let takes_hosts = finding.code == Check::RemoteHasHost.name()
+        && plan
+            .findings
+            .iter()
+            .any(|it| it.is_hazard() && it.code == FindingCode::InsideAddressesTaken.name());
+
+    is_fault && (takes_hosts || connections.any(loses_sas))
 }
 
 /// Returns the findings that a change from `before` to `after` adds.

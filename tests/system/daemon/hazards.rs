@@ -142,9 +142,10 @@ impl Hub {
     }
 }
 
-fn hazards(plan: &Value) -> Vec<String> {
-    let findings = plan["findings"].as_array().unwrap_or_else(|| panic!("{plan}")).iter();
-    let hazards = findings.filter(|it| it["severity"] == "hazard");
+#[track_caller]
+fn hazards(answer: &Value) -> Vec<String> {
+    let Some(findings) = answer["plan"]["findings"].as_array() else { panic!("{answer}") };
+    let hazards = findings.iter().filter(|it| it["severity"] == "hazard");
     hazards.map(|it| it["code"].as_str().unwrap().to_owned()).collect()
 }
 
@@ -157,7 +158,7 @@ fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_s
         // All ways start from the same history.
         hub.add(Way::Command, partner, false, Consent::default());
         hub.remove(Way::Command);
-        let codes = hazards(&hub.add(Way::Command, partner, true, Consent::default())["plan"]);
+        let codes = hazards(&hub.add(Way::Command, partner, true, Consent::default()));
         assert!(codes.iter().any(|it| it == partner.code), "{codes:?}");
 
         for way in [
@@ -171,15 +172,15 @@ fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_s
         ] {
             let before = hub.revision();
             let previewed = hub.add(way, partner, true, Consent::default());
-            assert_eq!(hazards(&previewed["plan"]), codes, "{way:?}");
+            assert_eq!(hazards(&previewed), codes, "{way:?}");
 
             let refused = &hub.add(way, partner, false, strict(&codes[1..]))["error"];
             assert_eq!(refused["code"], "consent_needed", "{way:?}");
-            assert_eq!(hazards(&refused["plan"]), codes, "{way:?}");
+            assert_eq!(hazards(refused), codes, "{way:?}");
             assert_eq!(hub.revision(), before, "{way:?}");
 
             let accepted = hub.add(way, partner, false, strict(&codes));
-            assert_eq!(hazards(&accepted["plan"]), codes, "{way:?}");
+            assert_eq!(hazards(&accepted), codes, "{way:?}");
             assert_eq!(hub.revision(), before + 1, "{way:?}");
             hub.remove(way);
 
@@ -188,7 +189,7 @@ fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_s
             if matches!(way, Way::Revert) {
                 assert_eq!(plain["error"]["code"], "consent_needed");
             } else {
-                assert_eq!(hazards(&plain["plan"]), codes, "{way:?}");
+                assert_eq!(hazards(&plain), codes, "{way:?}");
                 hub.remove(way);
             }
         }
@@ -199,6 +200,11 @@ fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_s
 fn hazard_stays_visible_after_a_failover_and_is_undone_as_its_warning_says() {
     let mut hub = Hub::start(199);
     let key = hub.write("key", GLOBEX_KEY);
+    let refused = hub.json(&format!(
+        "connection add lan --remote-id lan --remote-ts 192.0.2.0/24 --psk-file {key}"
+    ));
+    assert_eq!(refused["error"]["plan"]["findings"][0]["severity"], "outage", "{refused}");
+
     let added = hub.run(&format!(
         "connection add globex --remote-id globex --remote-ts 10.60.5.0/24 --psk-file {key}"
     ));
@@ -247,7 +253,7 @@ fn user_gets_the_connection_of_the_groups_and_missing_or_omitting_them_is_a_haza
         ("erik --group contractor", &["group_unused"]),
     ] {
         let added = hub.json(&format!("user add {arguments} --generate-password"));
-        assert_eq!(hazards(&added["plan"]), expected, "{arguments}");
+        assert_eq!(hazards(&added), expected, "{arguments}");
     }
     let users = &hub.json("user list")["users"];
     assert_eq!(
@@ -256,7 +262,7 @@ fn user_gets_the_connection_of_the_groups_and_missing_or_omitting_them_is_a_haza
     );
 
     let meant = hub.json("user groups carl --none --dry-run");
-    assert_eq!(hazards(&meant["plan"]), [""; 0]);
+    assert_eq!(hazards(&meant), [""; 0]);
     let put = RequestKind::ChangeSettings(change("user.carl", "password = '1'"));
     let put = hub.request(Way::Token, put);
     assert!(put["text"].as_str().unwrap().contains("hazard restriction_omitted"), "{put}");

@@ -232,7 +232,7 @@ pub fn outdated_file(
 ) -> Option<Finding> {
     let now = settings.active();
     let known = last_known_revision(settings, saved, file_id);
-    if known >= settings.generation() || after == now {
+    if known == settings.generation() || settings.generation() <= 1 || after == now {
         return None;
     }
 
@@ -240,9 +240,10 @@ pub fn outdated_file(
         let remedy = "see `holdfast config log`, and repeat your edits in new output of `holdfast config show`";
         Finding::new(FindingCode::FileOutdated, Severity::Hazard, what, remedy)
     };
-    let Some(base) = settings.as_of(known) else {
+    // A rebuilt gateway counts its revisions from the beginning.
+    let Some(base) = settings.as_of(known).filter(|_| known < settings.generation()) else {
         let what = format!(
-            "the file is from revision {saved}, which has left the history, and may undo later changes"
+            "the file is from revision {saved}, which is not in the history, and may undo later changes"
         );
         return Some(Finding { is_uncertain: true, ..hazard(what) });
     };
@@ -265,7 +266,11 @@ pub fn outdated_file(
 /// made, or the rollback of the latter.
 fn last_known_revision(settings: &Settings, saved: u64, file_id: u64) -> u64 {
     let own = settings.revisions().rfind(|it| file_id != 0 && it.metadata.file_id == file_id);
-    let Some(own) = own.map(|it| it.generation).filter(|it| *it > saved) else { return saved };
+    let Some(own) =
+        own.map(|it| it.generation).filter(|it| *it > saved || saved > settings.generation())
+    else {
+        return saved;
+    };
 
     let next = settings.revision(own + 1).map(|it| &it.metadata);
     let author = settings.revision(own).map(|it| &it.metadata.author);

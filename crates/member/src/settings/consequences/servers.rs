@@ -135,7 +135,9 @@ fn compare_dns(
             (Some(Path::Forwarded), Path::Unforwarded) => {
                 ("lies behind another tunnel", "set forward_to_peers")
             }
-            (Some(Path::Forwarded | Path::Unforwarded), Path::Inside) => {
+            (Some(Path::Forwarded | Path::Unforwarded), Path::Inside)
+                if !inside.iter().any(|network| network.contains(server)) =>
+            {
                 ("no tunnel leads to any more", "change dns in the pool")
             }
             (Some(Path::Service), Path::Inside) => {

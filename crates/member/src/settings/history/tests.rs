@@ -138,4 +138,7 @@ fn file_is_outdated_only_if_it_undoes_a_change_from_elsewhere() {
 
     history.change("c: x=1", ChangeMetadata::default());
     assert_eq!(undone(&history, "a: x=2, y=1; c", 7).as_deref(), Some("c"));
+
+    let from_before_rebuild = outdated_file(history.settings(), &history.after("c"), 99, 8);
+    assert!(from_before_rebuild.is_some_and(|it| it.is_uncertain));
 }
