@@ -133,7 +133,7 @@ fn config_check_warns_about_doubtful_settings_and_fails_on_certain_mistakes() {
         "{}",
         ran.out
     );
-    assert_eq!(keys(&json.json()["warnings"][0]), ["column", "line", "remedy", "what"]);
+    assert_eq!(keys(&json.json()["warnings"][0]), ["code", "column", "line", "remedy", "what"]);
     mode(0o600);
     assert!(!check(&|text| text).0.out.contains("warning"));
 

@@ -53,7 +53,7 @@ holdfast_api::finding_codes! {
         IdentityOpen = "identity_open";
         /// A user name may match in the wrong Windows domain.
         IdentityDomain = "identity_domain";
-        /// A peer gets another connection below feature level 15.
+        /// A peer gets another connection until an upgrade from an early release is finished.
         LevelChangesLogin = "level_changes_login";
         /// The options of a connection prevent its tunnel.
         ConnectionUnusable = "connection_unusable";
