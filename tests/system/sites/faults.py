@@ -77,9 +77,7 @@ def errors(lab: Lab) -> None:
     wrong = before + "".join(entry.format(it, PASSWORD) for it in range(7))
     apply(member, wrong)
     with advice(member, "config_error") as one, advice(member, "more_config_errors") as more:
-        member.file("whole.toml").write_text(whole + wrong.removeprefix(before))
-        more.names("`holdfast config check FILE`")
-        member.run("cp whole.toml /etc/holdfast; (holdfast config check /etc/holdfast/whole.toml 2>&1 || true) | grep 10.8.6")
+        more.run("holdfast config check", shows="10.8.6")
         one.names("write one address")
         apply(member, wrong.replace(".0/29", ".1"))
     # The file alone is sound, but not together with what a command has added.
