@@ -145,7 +145,10 @@ impl Controller {
         mut plan: SettingsPlan,
     ) -> Option<OperatorReply> {
         let state = self.parts.member.state();
-        review.complete(&mut plan, refuse_shards(state).is_err());
+        // Each shard sees only its own peers, and all shards must reach the same verdict.
+        let sees_traffic =
+            refuse_shards(state).is_ok() && state.ike_sas_after(None).next().is_some();
+        review.complete(&mut plan, sees_traffic);
         let Some(change) = change else {
             return Some(OperatorReply::Response(ResponseKind::SettingsPlan(plan)));
         };

@@ -56,11 +56,10 @@ impl Review {
         Self { consent, intent, shows_plan: change.plan, findings: Vec::new() }
     }
 
-    /// Adds the findings to the member's plan.
-    pub fn complete(&mut self, plan: &mut SettingsPlan, has_shards: bool) {
+    /// Adds the findings to the member's plan. No fault is an outage unless the member `sees_traffic`.
+    pub fn complete(&mut self, plan: &mut SettingsPlan, sees_traffic: bool) {
         for mut finding in self.findings.drain(..) {
-            // Each shard sees only its own peers, and all shards must reach the same verdict.
-            if !has_shards && stops_traffic(&finding, plan) {
+            if sees_traffic && stops_traffic(&finding, plan) {
                 finding.set_severity(Severity::Outage);
             }
             plan.findings.push(finding);

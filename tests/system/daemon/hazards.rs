@@ -200,11 +200,6 @@ fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_s
 fn hazard_stays_visible_after_a_failover_and_is_undone_as_its_warning_says() {
     let mut hub = Hub::start(199);
     let key = hub.write("key", GLOBEX_KEY);
-    let refused = hub.json(&format!(
-        "connection add lan --remote-id lan --remote-ts 192.0.2.0/24 --psk-file {key}"
-    ));
-    assert_eq!(refused["error"]["plan"]["findings"][0]["severity"], "outage", "{refused}");
-
     let added = hub.run(&format!(
         "connection add globex --remote-id globex --remote-ts 10.60.5.0/24 --psk-file {key}"
     ));

@@ -115,9 +115,24 @@ fn fault_is_refused_if_the_change_is_strict_or_it_stops_traffic_but_never_in_a_r
         let ends = vec![EndingSas { connection: ending.to_owned(), ike_sas: 1, child_sas: 0 }];
         let mut plan = SettingsPlan { ends, ..SettingsPlan::default() };
 
-        review.complete(&mut plan, false);
+        review.complete(&mut plan, true);
         assert_eq!(review.refusal(&plan).is_some(), is_refused, "{review:?} {plan:?}");
         assert_eq!(plan.findings[0].code, "identity_invalid");
+    }
+}
+
+#[test]
+fn taking_inside_hosts_is_refused_without_strict_only_while_peers_are_connected() {
+    let findings = between(HUB, &HUB.replace("10.60.0.0/16", "192.0.2.0/24"));
+    let taken =
+        Finding::new(FindingCode::InsideAddressesTaken, Severity::Hazard, String::new(), "");
+
+    for sees_traffic in [false, true] {
+        let mut review = Review { findings: findings.clone(), ..Review::default() };
+        let mut plan = SettingsPlan { findings: vec![taken.clone()], ..SettingsPlan::default() };
+
+        review.complete(&mut plan, sees_traffic);
+        assert_eq!(review.refusal(&plan).is_some(), sees_traffic);
     }
 }
 
