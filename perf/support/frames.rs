@@ -35,6 +35,8 @@ const UDP_PORTS: (u16, u16) = (udp::PORT_NAT_TRAVERSAL, 31_000);
 pub(crate) const PORT: u16 = 4444;
 /// The number of benchmark flows of one SA that differ only in the peer's port.
 const PORTS: u32 = 50_000;
+/// The sequence and acknowledgement numbers, the header length, the ACK flag and the window.
+const TCP_AFTER_PORTS: [u8; 12] = [0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x10, 0xff, 0xff];
 /// The IMIX packet sizes: seven small, four medium and one large.
 const IMIX: [usize; 12] = [64, 64, 64, 64, 64, 64, 64, 570, 570, 570, 570, 1420];
 /// The number of IMIX packets after which the order of sizes repeats.
@@ -88,6 +90,8 @@ pub(crate) enum Tunnel {
     Udp,
     /// IPv6 in ESP.
     CarriesV6,
+    /// IPv4 in ESP, with the segments of established TCP connections instead of UDP datagrams.
+    CarriesTcp,
     /// Transport mode between each peer and the common address (cluster VIP).
     Transport,
 }
@@ -143,6 +147,8 @@ impl Load {
             (Direction::Decrypt, Tunnel::Udp) => "decrypt-udp",
             (Direction::Encrypt, Tunnel::CarriesV6) => "encrypt-ipv6",
             (Direction::Decrypt, Tunnel::CarriesV6) => "decrypt-ipv6",
+            (Direction::Encrypt, Tunnel::CarriesTcp) => "encrypt-tcp",
+            (Direction::Decrypt, Tunnel::CarriesTcp) => "decrypt-tcp",
             (Direction::Encrypt, Tunnel::Transport) => "encrypt-transport",
             (Direction::Decrypt, Tunnel::Transport) => "decrypt-transport",
         }
@@ -214,7 +220,7 @@ impl Load {
         self.inner((host, peer_port), (service, port), bytes, n)
     }
 
-    /// Builds an inner UDP packet of `bytes` bytes, without a UDP checksum.
+    /// Builds an inner packet of `bytes` bytes, without a UDP or TCP checksum.
     fn inner(
         &self,
         from: (Ipv4Addr, u16),
@@ -222,6 +228,15 @@ impl Load {
         bytes: usize,
         id: usize,
     ) -> Vec<u8> {
+        if self.tunnel == Tunnel::CarriesTcp {
+            let ports = [from.1, to.1].map(u16::to_be_bytes);
+            let mut segment = [ports.as_flattened(), &TCP_AFTER_PORTS].concat();
+            segment.resize(bytes - ipv4::HEADER_LEN, 0);
+
+            let header = ipv4::Repr::new(from.0, to.0, ipv4::PROTOCOL_TCP, 0);
+            return frame::ipv4_packet(&header, &segment);
+        }
+
         let is_v6 = self.tunnel == Tunnel::CarriesV6;
         let header_len = if is_v6 { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
         let payload_len = bytes - header_len - udp::HEADER_LEN;

@@ -272,7 +272,7 @@ fn cases(quick: bool) -> Vec<(Direction, Load)> {
             cases.push((Direction::Decrypt, load));
         }
     }
-    for tunnel in [Tunnel::Udp, Tunnel::CarriesV6, Tunnel::Transport] {
+    for tunnel in [Tunnel::Udp, Tunnel::CarriesV6, Tunnel::CarriesTcp, Tunnel::Transport] {
         for direction in [Direction::Encrypt, Direction::Decrypt] {
             for sas in [1, 1_000] {
                 let of = |size| (direction, Load { tunnel, ..Load::usual(size, sas) });
