@@ -2,6 +2,7 @@
 
 mod drain;
 
+use super::check_flags::CheckFlags;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::entries::{
     OptionEdits, Shown, entry_of, fetch_entry, look_up, put, remove, update,
@@ -65,15 +66,15 @@ pub(super) enum TargetCommand {
         "holdfast target add web1 10.0.1.20 --delivery nat",
         "holdfast target add web2 10.0.1.21 --delivery nat --weight 2",
     ])]
-    Add(NewTarget),
+    Add(Box<NewTarget>),
     /// Change a target. Omitted options keep their values.
     ///
     /// The command refuses a hazard that --accept does not name.
     #[command(after_help = examples![
-        "holdfast target set web1 --address 10.0.1.30 --set check=tcp:80",
+        "holdfast target set web1 --address 10.0.1.30 --check tcp:80",
         "holdfast target set web1 --unset check",
     ])]
-    Set(TargetChange),
+    Set(Box<TargetChange>),
     /// Remove a target from all members. Its flows move to other targets.
     ///
     /// The command refuses while a service lists the target.
@@ -157,6 +158,8 @@ struct Fields {
     #[arg(long, value_name = "METHOD", value_parser = ["clear", "gue", "nat"])]
     delivery: Option<String>,
     #[command(flatten)]
+    check: CheckFlags,
+    #[command(flatten)]
     edits: OptionEdits,
     #[command(flatten)]
     options: ChangeOptions,
@@ -169,6 +172,7 @@ impl Fields {
             entry.update(target::WEIGHT, self.weight);
             entry.update(target::DEFAULT_SERVICE, self.default_service);
             entry.update(target::DELIVERY, self.delivery.as_deref());
+            self.check.write_to(entry);
             Ok(())
         })
     }
@@ -189,7 +193,8 @@ pub(super) fn run(shards: &Shards, command: TargetCommand, screen: &mut Screen<'
             request::command(socket, RequestKind::TargetSet(TargetSet { name, draining: false }))
         }
         TargetCommand::Show { name } => Shown::fetch(socket, target::SECTION, &name)?.answer(),
-        TargetCommand::Set(TargetChange { name, address, fields }) => {
+        TargetCommand::Set(change) => {
+            let TargetChange { name, address, fields } = *change;
             update(socket, target::SECTION, &name, &fields.options, |it| fields.apply(address, it))
         }
         TargetCommand::Add(target) => add_target(socket, &target),
@@ -296,6 +301,7 @@ fn state(target: &Target) -> String {
         (true, true, _) => "down, draining",
         (true, false, _) => "down",
         (false, true, _) => "draining",
+        (false, false, true) if target.silent => "silent",
         (false, false, true) => "up",
         (false, false, false) => "no new flows",
     };

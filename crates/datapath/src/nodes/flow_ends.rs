@@ -1,8 +1,8 @@
-//! Node: records the FINs and resets of targets in the flow table.
+//! Node: records the FINs and resets of targets in the flow table, and their answers to SYNs.
 //!
-//! A flow is in the table of the worker that decrypts its packets, which is nearly always the worker
-//! that encrypts the replies. Other workers get a copy of the segment only if they may have the
-//! flow: when this worker does not know it, or when the peer has an SA on each worker (RFC 9611).
+//! A flow is in the table of the worker that decrypts its packets, but replies are encrypted by its
+//! neighbour. Other workers therefore get a copy of the segment if they may have the flow: when this
+//! worker does not know and decrypt it, or when the peer has an SA on each worker (RFC 9611).
 //!
 //! Sequence numbers are not checked, so a connection that ignores a reset counts as closed until
 //! the peer sends again a few seconds later. Targets behind one router share its MAC address, so a
@@ -10,16 +10,16 @@
 
 use crate::control::handoff::Kind;
 use crate::control::tables::{SaRef, TargetDelivery, TargetEntry};
-use crate::nodes::inner::{Inner, packet_in};
+use crate::nodes::inner::{Inner, OPENS_OR_CLOSES, packet_in};
 use crate::nodes::outbound::OutboundPacket;
 use crate::state::flows::Closed;
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes};
 use holdfast_packet::{PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet, ipv4};
 
-/// Returns the flow from a peer that a target's packet closes, and how far.
-fn closed_by<K: Inner>(context: &Context<'_>, packet: &[u8]) -> Option<(K, Closed)> {
-    let closed = Closed::of(K::tcp_flags(packet)?, Closed::ByTarget)?;
+/// Returns the flow from a peer to which a target's SYN-ACK, FIN or RST belongs, and its flags.
+fn flow_of<K: Inner>(context: &Context<'_>, packet: &[u8]) -> Option<(K, u8)> {
+    let flags = K::tcp_flags(packet).filter(|flags| flags & OPENS_OR_CLOSES != 0)?;
     let (mut reply, _) = K::parse_packet(packet).ok()?;
     if context.tables.nat.hides_peers()
         && let Some(reply) = reply.as_v4()
@@ -28,11 +28,11 @@ fn closed_by<K: Inner>(context: &Context<'_>, packet: &[u8]) -> Option<(K, Close
     }
     let flow = reply.reversed();
     let is_balanced = flow.protocol() == ipv4::PROTOCOL_TCP && flow.is_served(context.tables);
-    is_balanced.then_some((flow, closed))
+    is_balanced.then_some((flow, flags))
 }
 
 impl<P: Port> Nodes<P> {
-    /// Records each FIN and RST in an outbound burst. `named` has the SA of each packet.
+    /// Records each SYN-ACK, FIN and RST in an outbound burst. `named` has the SA of each packet.
     #[inline(never)]
     pub(crate) fn note_flow_ends<K: Inner>(
         &mut self,
@@ -54,57 +54,104 @@ impl<P: Port> Nodes<P> {
         sa: Option<SaRef>,
         frame: &P::Buf,
     ) {
-        let Some((flow, closed)) = closed_by::<K>(context, packet_in(frame)) else { return };
-        if self.close_flow(context, frame, &flow, closed) {
-            let siblings = sa.map(|sa| context.tables.siblings.group_of(sa)).unwrap_or_default();
-            return self.pass_on_flow_end(context, frame, siblings.iter().map(|sa| sa.worker));
+        let Some((flow, flags)) = flow_of::<K>(context, packet_in(frame)) else { return };
+        let is_known = self.note_or_adopt(context, frame, &flow, flags);
+
+        // An entry on a worker that no longer decrypts the flow is not the only one.
+        let decrypts =
+            |sa: &SaRef| self.sad.peek_inbound(self.decrypted_here(context, *sa).slot).is_some();
+        match sa.filter(|sa| is_known && decrypts(sa)) {
+            Some(sa) => {
+                let siblings = context.tables.siblings.group_of(sa);
+                self.pass_on_flow_end(context, frame, siblings.iter().map(|sa| sa.worker));
+            }
+            None => self.pass_on_flow_end(context, frame, 0..self.handoff.workers()),
         }
-        // Without an entry, an inherited flow would count as open until it times out.
-        if self.adopt_inherited(context, &flow, flow.quick_hash(context.tables.flow_seed)).is_some()
-        {
-            self.close_flow(context, frame, &flow, closed);
-        }
-        self.pass_on_flow_end(context, frame, 0..self.handoff.workers());
     }
 
-    /// Gives the other `workers` a copy of a target's FIN or RST, unless traffic needs the rings.
+    /// Records a target's segment, and returns whether this worker knew the flow. An inherited flow
+    /// gets an entry for its FIN or RST, or it would count as open until it times out.
+    fn note_or_adopt<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        frame: &P::Buf,
+        flow: &K,
+        flags: u8,
+    ) -> bool {
+        if self.note_segment(context, frame, flow, flags) {
+            return true;
+        }
+
+        let hash = flow.quick_hash(context.tables.flow_seed);
+        if Closed::of(flags, Closed::ByTarget).is_some()
+            && let Some(backend) = self.backend_to_adopt(context, flow)
+            && !self.is_from_other_target(context, frame, backend)
+            && self.adopt_inherited(context, flow, hash, backend).is_some()
+        {
+            self.note_segment(context, frame, flow, flags);
+        }
+        false
+    }
+
+    /// Returns the backend of an inherited flow, if this is the worker that will see the peer's FIN.
+    fn backend_to_adopt<K: Inner>(&self, context: &Context<'_>, flow: &K) -> Option<u64> {
+        let (tables, flow) = (context.tables, flow.into_flow());
+        match tables.policy(&flow.reversed()) {
+            Some(sa) if self.sad.peek_inbound(sa.slot).is_none() => None,
+            Some(sa) if tables.siblings.group_of(sa).is_empty() => tables.recorded_backend(&flow),
+            // Any worker may have the flow, so a NAT mapping does not show that it is inherited.
+            _ => tables.listed_backend(&flow),
+        }
+    }
+
+    /// Gives the other `workers` a copy of a target's segment, unless traffic needs the rings.
     fn pass_on_flow_end(
         &mut self,
         context: &Context<'_>,
         frame: &P::Buf,
         workers: impl Iterator<Item = u32>,
     ) {
-        for worker in workers {
-            if worker != self.handoff.own()
-                && !self.handoff.is_congested()
+        let own = self.handoff.own();
+        for worker in workers.filter(|worker| *worker != own) {
+            if !self.handoff.is_congested()
                 && let Some(copy) = self.io.copy_of(Side::Inside, frame.bytes())
             {
                 self.handoff.give(worker, Kind::FlowEnd, context.tables.generation, copy, None);
+            } else {
+                self.note_lost_answer(context);
             }
         }
     }
 
-    /// Records a target's FIN or RST of which another worker has sent a copy.
+    /// Records a target's segment of which another worker has sent a copy.
     #[cold]
     pub(crate) fn receive_flow_end(&mut self, context: &Context<'_>, frame: &P::Buf) {
-        if let Some((flow, closed)) = closed_by::<PackedFlow>(context, packet_in(frame)) {
-            self.close_flow(context, frame, &flow, closed);
-        } else if let Some((flow, closed)) = closed_by::<PackedFlowV6>(context, packet_in(frame)) {
-            self.close_flow(context, frame, &flow, closed);
+        if let Some((flow, flags)) = flow_of::<PackedFlow>(context, packet_in(frame)) {
+            self.note_or_adopt(context, frame, &flow, flags);
+        } else if let Some((flow, flags)) = flow_of::<PackedFlowV6>(context, packet_in(frame)) {
+            self.note_or_adopt(context, frame, &flow, flags);
         }
     }
 
-    /// Records a FIN or RST, and returns whether this worker knows the flow.
-    fn close_flow<K: Inner>(
+    /// Records a SYN-ACK, FIN or RST, and returns whether this worker knows the flow.
+    fn note_segment<K: Inner>(
         &mut self,
         context: &Context<'_>,
         frame: &P::Buf,
         flow: &K,
-        closed: Closed,
+        flags: u8,
     ) -> bool {
         let hash = flow.quick_hash(context.tables.flow_seed);
         let known = K::parts(self).connections.flows.peek(hash, flow, context.now);
         let Some(known) = known else { return false };
+        // Any sender counts here, because a target may answer through another target's router.
+        // The worker's own challenges and resets are not the target's answers.
+        let sender = ethernet::View::parse(frame.bytes()).ok().map(|it| it.source());
+        if sender != Some(context.tables.inside_mac) {
+            self.note_answer(context, flow, &known, flags);
+        }
+
+        let Some(closed) = Closed::of(flags, Closed::ByTarget) else { return true };
         self.is_from_other_target(context, frame, known.target)
             || K::parts(self).connections.flows.close(flow, hash, closed, context.now)
     }

@@ -75,6 +75,10 @@ const fn idle_ticks(idle_s: u64) -> u32 {
     ((idle_s * 1_000_000_000) >> TICK_NS_LOG) as u32
 }
 
+const fn milliseconds(ticks: u32) -> u64 {
+    ((ticks as u64) << TICK_NS_LOG) / 1_000_000
+}
+
 /// The number of IPv4 flow keys in one cache line.
 const WAYS_PER_LINE: usize = WAYS / 2;
 
@@ -183,19 +187,19 @@ impl<K: Key> Set<K> {
         }
     }
 
-    /// Returns whether the target may still be serving the unexpired flow in a flow table slot.
-    fn is_open(&self, way: usize, now: Nanos) -> bool {
-        let (Some(&seen), Some(&closing)) = (self.seen.get(way), self.closing.get(way)) else {
-            return false;
-        };
-        let is_active = self.idle(way, now) <= idle_ticks(QUIET_S);
-        match closing.closed() {
+    /// Returns the ticks for which the target may still be serving the flow in a flow table slot if
+    /// the flow stays silent, or `None` if the flow has ended.
+    fn open_for(&self, way: usize, now: Nanos) -> Option<u32> {
+        let (seen, closing) = (*self.seen.get(way)?, *self.closing.get(way)?);
+        let timeout_s = match closing.closed() {
+            None if !self.is_tcp(way) => OTHER_IDLE_S,
             // A target may take any time to answer a peer that has finished sending.
-            None | Some(Closed::ByPeer) => is_active || seen & REPEATED != 0 || !self.is_tcp(way),
-            // Many clients never close a connection that their server has closed.
-            Some(Closed::ByTarget) => is_active,
-            Some(Closed::Fully) => is_active && closing.is_outlived_at(seen),
-        }
+            None | Some(Closed::ByPeer) if seen & REPEATED != 0 => TCP_IDLE_S,
+            Some(Closed::Fully) if !closing.is_outlived_at(seen) => return None,
+            // Many clients never finish a handshake, or close what their server has closed.
+            _ => QUIET_S,
+        };
+        idle_ticks(timeout_s).checked_sub(self.idle(way, now))
     }
 
     /// Forgets the resets that their connections have outlived, before the coarse time of a reset
@@ -254,6 +258,10 @@ pub struct FlowInfo {
     pub is_brief: bool,
     /// Whether the flow has not ended yet, so that stopping its target could interrupt it.
     pub is_open: bool,
+    /// The time after which an open flow counts as ended if it stays silent, in milliseconds.
+    pub timeout_ms: u64,
+    /// Whether the worker has not seen the SYN of this TCP connection, and may have missed a FIN too.
+    pub is_inherited: bool,
 }
 
 /// The outcome of [`FlowTable::insert`]: whether the new flow was stored, and what was evicted for
@@ -373,12 +381,15 @@ impl<K: Key> FlowTable<K> {
         if set.tags.get(way) == Some(&0) || set.is_expired(way, now) {
             return None;
         }
+        let open_for = set.open_for(way, now);
         Some(FlowInfo {
             key: K::from_words(*set.keys.get(way)?).into_flow(),
             target: self.target(TargetNumber(self.number_at(at, way)?))?,
-            idle_ms: (u64::from(set.idle(way, now)) << TICK_NS_LOG) / 1_000_000,
+            idle_ms: milliseconds(set.idle(way, now)),
             is_brief: set.eviction_cost(way, now) == EvictionCost::Brief,
-            is_open: set.is_open(way, now),
+            is_open: open_for.is_some(),
+            timeout_ms: open_for.map_or(0, milliseconds),
+            is_inherited: set.is_tcp(way) && *self.details.get(at)?.syns.get(way)? == LastSyn::NONE,
         })
     }
 

@@ -19,6 +19,8 @@ pub struct Placement {
     /// The flows whose target differs from the one that consistent hashing with `table` or
     /// `services` chooses, each with its target ID, sorted by flow.
     exceptions: Vec<(Flow, u64)>,
+    /// The TCP connections that were open at a switchover, in the same form.
+    connections: Arc<Vec<(Flow, u64)>>,
 }
 
 /// A packet of a flow that is not in the worker's flow table.
@@ -36,7 +38,7 @@ impl Placement {
     #[must_use]
     pub fn new(table: Arc<Table>, mut exceptions: Vec<(Flow, u64)>) -> Self {
         exceptions.sort_unstable();
-        Self { table, services: Services::default(), exceptions }
+        Self { table, services: Services::default(), exceptions, connections: Arc::default() }
     }
 
     /// Adds the named load balancer services to a snapshot of the assignment of flows to targets.
@@ -73,19 +75,28 @@ impl Placement {
         placement
     }
 
-    /// Returns the target of a flow that is listed as an exception.
-    pub(crate) fn listed(&self, flow: &Flow) -> Option<u64> {
-        let at = self.exceptions.binary_search_by_key(flow, |(flow, _)| *flow).ok()?;
-        self.exceptions.get(at).map(|(_, target)| *target)
+    /// Returns this snapshot with the TCP connections that were open at a switchover.
+    #[must_use]
+    pub fn with_connections(&self, sorted: Vec<(Flow, u64)>) -> Self {
+        Self { connections: Arc::new(sorted), ..self.clone() }
     }
 
-    /// Returns the target that a flow had under the previous owner, or `None` if the flow may be
+    /// Returns the target of a flow that is listed individually.
+    #[must_use]
+    pub fn listed(&self, flow: &Flow) -> Option<u64> {
+        let find = |list: &[(Flow, u64)]| {
+            let at = list.binary_search_by_key(flow, |(flow, _)| *flow).ok()?;
+            list.get(at).map(|(_, target)| *target)
+        };
+        find(&self.connections).or_else(|| find(&self.exceptions))
+    }
+
+    /// Returns the target that hashing chose under the previous owner, or `None` if the flow may be
     /// new.
-    pub(crate) fn target(&self, arrival: &Arrival, tables: &Tables) -> Option<u64> {
-        match self.listed(&arrival.flow) {
-            Some(target) => Some(target),
-            None if arrival.opens => None,
-            None => tables.balance(&self.table, &self.services, arrival),
+    pub(crate) fn hashed(&self, arrival: &Arrival, tables: &Tables) -> Option<u64> {
+        if arrival.opens {
+            return None;
         }
+        tables.balance(&self.table, &self.services, arrival)
     }
 }

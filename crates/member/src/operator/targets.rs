@@ -56,6 +56,8 @@ pub struct TargetReply {
     pub connections: u64,
     /// The number of the target's flows that have not ended.
     pub open_flows: OpenFlows,
+    /// Whether the target answers no TCP handshakes in one of its services.
+    pub silent: bool,
 }
 
 impl Member {
@@ -97,6 +99,7 @@ impl Member {
                     0
                 },
                 open_flows: self.targets.open_flows(&self.cx, now, target.id),
+                silent: self.targets.is_silent_anywhere(target.id),
             }
         };
         self.cx.config.targets().iter().map(reply).collect()

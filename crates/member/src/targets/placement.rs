@@ -22,7 +22,10 @@
 //! with the list.
 
 mod open_flows;
+mod probes;
+mod scan;
 mod tally;
+mod transfer;
 mod wire;
 
 pub use open_flows::OpenFlows;
@@ -36,14 +39,17 @@ use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
 use holdfast_cluster::{Epoch, MemberId, TargetId};
-use holdfast_datapath::{FlowInfo, OTHER_IDLE_S, Placement, Services, TCP_IDLE_S, WorkerCommand};
+use holdfast_datapath::{FlowInfo, OTHER_IDLE_S, Placement, Services, TCP_IDLE_S};
 use holdfast_ike::Ike;
 use holdfast_maglev::Table;
 use holdfast_packet::{Flow, Nanos, ipv4};
 use open_flows::Counts;
+use probes::Probes;
+use scan::{Scan, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tally::Tally;
+use transfer::{Incoming, Outgoing};
 
 /// The bit in a worker query's ID that distinguishes the queries of a flow table scan from
 /// operators' queries, whose IDs are small.
@@ -71,16 +77,37 @@ struct List {
     fully_listed: BTreeSet<TargetId>,
 }
 
-/// A scan of all workers' flow tables.
-#[derive(Debug)]
-struct Scan {
-    /// The ID of the queries that this flow table scan sends to the workers.
-    query: u64,
-    /// The index of the worker thread whose flow table is being scanned.
-    worker: u32,
-    /// The deadline for the worker's answer to a flow table scan.
+/// An open flow that is not known to be in one of the owner's flow tables.
+#[derive(Debug, Clone, Copy)]
+struct Unseen {
+    backend: u64,
+    /// The time of the flow's last packet on this member, or zero if there was none.
+    seen: Nanos,
+    /// The time at which the flow counts as ended.
     until: Nanos,
-    tally: Tally,
+}
+
+impl Unseen {
+    fn inherited(backend: u64, now: Nanos, timeout_s: u64) -> Self {
+        Self { backend, seen: Nanos::ZERO, until: now.plus_secs(timeout_s) }
+    }
+
+    fn of(now: Nanos, info: &FlowInfo) -> Self {
+        let seen = Nanos(now.0.saturating_sub(info.idle_ms.saturating_mul(1_000_000)));
+        Self { backend: info.target, seen, until: now.plus_ms(info.timeout_ms) }
+    }
+
+    fn info(self, key: Flow, now: Nanos) -> FlowInfo {
+        FlowInfo {
+            key,
+            target: self.backend,
+            idle_ms: now.ms_since(self.seen),
+            is_brief: false,
+            is_open: true,
+            timeout_ms: self.until.ms_since(now),
+            is_inherited: true,
+        }
+    }
 }
 
 /// A list of flow-to-target assignments that a standby is fetching from the owner.
@@ -118,9 +145,12 @@ pub(crate) struct Placements {
     is_urgent: bool,
     /// The flows whose target assignments were inherited from an earlier owner, and that no scan has
     /// found in a worker's flow table yet. They count as open until they would have timed out.
-    unseen: BTreeMap<Flow, u64>,
-    /// The time at which this member became the owner.
-    inherited_at: Nanos,
+    unseen: BTreeMap<Flow, Unseen>,
+    /// Whether the list may have a flow that hashing would send to another target.
+    deviates: bool,
+    outgoing: Option<Outgoing>,
+    incoming: Option<Incoming>,
+    probes: Probes,
     counts: Counts,
     /// The number of flow table scans so far.
     scans: u32,
@@ -149,7 +179,10 @@ impl Default for Placements {
             first_scan: Nanos::ZERO,
             is_urgent: false,
             unseen: BTreeMap::new(),
-            inherited_at: Nanos::ZERO,
+            deviates: false,
+            outgoing: None,
+            incoming: None,
+            probes: Probes::default(),
             counts: Counts::default(),
             scans: 0,
             next_overflow_event: Nanos::ZERO,
@@ -166,13 +199,24 @@ impl Placements {
 
     /// Returns the target weights and flow-to-target assignments for a member that becomes the
     /// owner, and schedules its first scan of the flow tables.
-    pub(crate) fn inherit(&mut self, cx: &Context, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
+    pub(crate) fn inherit(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+    ) -> (&[(u64, u32)], Arc<Placement>) {
         (self.scan, self.fetch) = (None, None);
         self.first_scan = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
         self.next_scan = self.first_scan;
         self.is_urgent = true;
-        self.unseen = self.list.placement.exceptions().iter().copied().collect();
-        self.inherited_at = now;
+        self.probes = Probes::default();
+        self.end_outgoing(cx);
+
+        let listed = self.list.placement.exceptions().iter().map(|&(flow, backend)| {
+            let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
+            (flow, Unseen::inherited(backend, now, if is_tcp { TCP_IDLE_S } else { OTHER_IDLE_S }))
+        });
+        self.unseen = listed.collect();
+        self.deviates = !self.unseen.is_empty();
         self.counts.inherit(cx, now, &self.list);
         (&self.list.weights, Arc::clone(&self.list.placement))
     }
@@ -186,7 +230,11 @@ impl Placements {
 
     /// Returns the time at which [`Targets::scan_flows`] next has work to do.
     pub(crate) fn due(&self) -> Nanos {
-        self.scan.as_ref().map_or(self.next_scan, |scan| scan.until)
+        self.scan_due().min(self.probes.due())
+    }
+
+    fn scan_due(&self) -> Nanos {
+        self.scan.as_ref().map_or(self.next_scan, |scan| scan.due)
     }
 
     /// Returns the requested part of the list of flow-to-target assignments, unless the list has
@@ -224,6 +272,7 @@ impl Targets {
         &mut self,
         cx: &mut Context,
         tables: &TablesKeeper,
+        succession: &mut Succession,
         ike: &mut Ike,
         now: Nanos,
     ) {
@@ -245,10 +294,15 @@ impl Targets {
         let list = &placements.list;
         let is_outdated = list.weights != balancer.weights()
             || !list.placement.services().is_same(balancer.services());
-        ike.pin_children(is_outdated || !list.placement.exceptions().is_empty());
-        if now < placements.due() {
+        ike.pin_children(is_outdated || placements.deviates);
+        placements.probes.send(cx, now);
+        if now < placements.scan_due() {
             return;
         }
+        if placements.scan.as_ref().is_some_and(|scan| !matches!(scan.stage, Stage::Worker(_))) {
+            return self.continue_scan(cx, tables, succession, now);
+        }
+
         placements.next_scan = now.plus_ms(limits::FLOW_SCAN_MIN_MS);
         if placements.scan.take().is_some() {
             // A worker did not answer.
@@ -257,9 +311,17 @@ impl Targets {
         placements.scans = placements.scans.wrapping_add(1);
         let Epoch(epoch) = owner.epoch;
         let query = SCAN_BIT | (epoch << 32) | u64::from(placements.scans);
-        placements.scan = Some(Scan { query, worker: 0, until: now, tally: Tally::default() });
+        let tally = Tally::new(&cx.config, placements.probes.plan(cx, tables, now));
+        let inherited = placements.first_scan.plus_ms(crate::nat::EXPIRY_PASS_MS);
+        let scan = placements.scan.insert(Scan {
+            query,
+            stage: Stage::Worker(0),
+            due: now,
+            inherited,
+            tally,
+        });
+        scan.query_worker(cx, now, 0, 0);
         placements.is_urgent = false;
-        self.query_worker(cx, now, 0, 0);
     }
 
     /// Notes whether the cluster has SAs, without which no flow can be open.
@@ -267,20 +329,12 @@ impl Targets {
         self.placements.counts.observe(cx.replica.state(), now);
     }
 
-    fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {
-        let Some(scan) = &mut self.placements.scan else { return };
-        (scan.worker, scan.until) = (worker, now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS));
-        let query = scan.query;
-        cx.out.command(worker, WorkerCommand::list_flows(query, place));
-    }
-
     /// Returns whether the flow table scan in progress waits for this worker's answer to this
     /// query. An answer may also belong to a scan that was abandoned.
     pub(crate) fn awaits_flows(&self, worker: u32, query: u64) -> bool {
-        self.placements
-            .scan
-            .as_ref()
-            .is_some_and(|scan| (scan.worker, scan.query) == (worker, query))
+        let Placements { scan, outgoing, .. } = &self.placements;
+        scan.as_ref().is_some_and(|it| (it.stage, it.query) == (Stage::Worker(worker), query))
+            || outgoing.as_ref().is_some_and(|it| it.awaits(worker, query))
     }
 
     /// Handles the part of a worker's flow table that the scan [waits for](Self::awaits_flows).
@@ -293,22 +347,24 @@ impl Targets {
         flows: &[FlowInfo],
         next: Option<u32>,
     ) {
-        let Some(scan) = &mut self.placements.scan else { return };
-        let worker = scan.worker;
+        let Some(scan) = &mut self.placements.scan else {
+            return self.placements.on_kept_flows(cx, now, flows, next);
+        };
+        let Stage::Worker(worker) = scan.stage else { return };
         for flow in flows {
             self.placements.unseen.remove(&flow.key);
             scan.tally.add(tables, &cx.config, now, flow);
         }
-        match next {
-            Some(place) => self.query_worker(cx, now, worker, place),
-            None if worker.saturating_add(1) < cx.config.workers() => {
-                self.query_worker(cx, now, worker.saturating_add(1), 0);
-            }
-            None => self.finish_scan(cx, tables, succession, now),
+
+        if let Some((worker, place)) = scan::next_query(cx, worker, next) {
+            return scan.query_worker(cx, now, worker, place);
         }
+        scan.stage = Stage::Inherited { after: None };
+        self.continue_scan(cx, tables, succession, now);
     }
 
-    fn finish_scan(
+    /// Does the next step of a scan that has all flows of the workers, and uses its final result.
+    fn continue_scan(
         &mut self,
         cx: &mut Context,
         tables: &TablesKeeper,
@@ -316,24 +372,19 @@ impl Targets {
         now: Nanos,
     ) {
         let placements = &mut self.placements;
-        let Some(mut scan) = placements.scan.take().filter(|_| cx.ownership.owner().is_some())
-        else {
-            return;
-        };
-        let idle_ms = now.ms_since(placements.inherited_at);
-        placements.unseen.retain(|flow, _| {
-            let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
-            idle_ms / 1_000 < if is_tcp { TCP_IDLE_S } else { OTHER_IDLE_S }
-        });
-        for (&key, &target) in &placements.unseen {
-            let flow = FlowInfo { key, target, idle_ms, is_brief: false, is_open: true };
-            scan.tally.add(tables, &cx.config, now, &flow);
+        if let Some(scan) = &mut placements.scan {
+            scan.step(tables, &cx.config, now, &mut placements.unseen);
         }
+        let Some(scan) = placements.scan.take_if(|it| it.stage == Stage::Done) else { return };
+
         let pause_ms = scan.tally.entries / limits::FLOWS_SCANNED_PER_MS;
         placements.next_scan =
             now.plus_ms(pause_ms.clamp(limits::FLOW_SCAN_MIN_MS, limits::FLOW_SCAN_MS));
         let findings = scan.tally.finish();
         let fully_listed = placements.count(cx, now, &findings);
+        placements.probes.start(now, findings.probes);
+        placements.deviates = findings.deviates;
+
         let placement = Placement::new(Arc::clone(&placements.table), findings.exceptions);
         let placement = Arc::new(placement.with_services(placements.services.clone()));
         let backends: Vec<(u64, u32)> = placements.services.weights().collect();

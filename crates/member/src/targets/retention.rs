@@ -3,6 +3,7 @@
 //!
 //! | target | flows that stay |
 //! |---|---|
+//! | unhealthy with `reset_on_failure`, once another target serves or the grace period ends | none |
 //! | silent for longer than its grace period | none |
 //! | draining, and past the deadline | none |
 //! | unhealthy for longer than its grace period, while another target serves | TCP connections |
@@ -60,6 +61,13 @@ impl Condition {
     }
 }
 
+/// A service's treatment of its unhealthy targets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OnFailure {
+    pub(crate) may_fail_open: bool,
+    pub(crate) resets: bool,
+}
+
 /// The grace periods that run for one unresponsive or unhealthy target before its flows are moved.
 #[derive(Debug, Clone, Copy, Default)]
 struct Grace {
@@ -109,7 +117,7 @@ impl Retention {
         now: Nanos,
         trusted_until: Nanos,
         conditions: &[Condition],
-        may_fail_open: bool,
+        OnFailure { may_fail_open, resets }: OnFailure,
     ) -> Changes {
         let mut changes = Changes::default();
         let any_serves = conditions.iter().any(Condition::serves);
@@ -137,7 +145,10 @@ impl Retention {
             self.grace.insert(*id, Grace { silent_until, unhealthy_until });
             let deadline =
                 deadline_in_s.map(|in_s| now.plus_secs(in_s.min(limits::DRAIN_REVIEW_S)));
+            // While no target serves, the fault may lie with the check or with this member.
+            let reset = unhealthy_until.map(|end| if any_serves { now } else { end });
             let ends = [
+                (reset.filter(|_| resets && !fails_open), VacateCause::Reset),
                 (deadline, VacateCause::Deadline),
                 (silent_until, VacateCause::Silent),
                 (unhealthy_until.filter(|_| any_serves), VacateCause::Unhealthy),
@@ -157,14 +168,12 @@ impl Retention {
         changes
     }
 
-    /// Returns which existing flows stay with a target (backend server) rather than move to other
-    /// targets: all normally, only TCP once it has been unhealthy for its grace period and another
-    /// target can serve, and none once it has been silent for its grace period or its drain
-    /// deadline has passed.
+    /// Returns which existing flows stay with a target, as in the table of this module.
     pub(crate) fn keeps(&self, target: TargetId) -> Keeps {
         match self.vacated.get(&target) {
             None => Keeps::All,
             Some(VacateCause::Unhealthy) => Keeps::Tcp,
+            Some(VacateCause::Reset) => Keeps::Reset,
             Some(VacateCause::Silent | VacateCause::Deadline) => Keeps::Nothing,
         }
     }

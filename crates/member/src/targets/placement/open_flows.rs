@@ -2,18 +2,21 @@
 //!
 //! The owner counts the flows when it scans its workers' tables. A new owner has not seen the
 //! connections that were silent since it took over, so its counts may be too low until those
-//! connections would have timed out.
+//! connections would have timed out. There are three exceptions:
 //!
-//! A draining target is the exception. No new flow is balanced to it, so all of its flows are on
-//! the list that the standbys get. Such a target is *fully listed* until its drain changes, and
-//! both a standby and a successor know its flows.
+//! * After a switchover, the previous owner [transfers](super::transfer) its open flows.
+//! * Every connection of a target with NAT delivery has a mapping, even if a flow table is full.
+//! * No new flow is balanced to a draining target, so all of its flows are on the list that the
+//!   standbys get. Such a target is *fully listed* until its drain changes, and both a standby and a
+//!   successor know its flows.
 //!
-//! A count may also be too high until the idle timeout. It includes the flows of a vanished peer,
-//! flows that ended around a change of owner, and entries that an SA left on another worker.
+//! A count may also be too high until the idle timeout. It includes the flows of a vanished peer and
+//! entries that an SA left on another worker. Connections that ended around a change of owner count
+//! until a drain [probes](super::probes) them.
 
 use super::tally::Findings;
 use super::{List, Placements};
-use crate::config::MemberConfig;
+use crate::config::{Delivery, MemberConfig};
 use crate::context::Context;
 use crate::limits;
 use crate::targets::Targets;
@@ -35,10 +38,15 @@ pub struct OpenFlows {
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     by_target: BTreeMap<TargetId, u64>,
-    /// The targets that may have flows which no worker knows, until `untracked_until`.
-    untracked: BTreeSet<TargetId>,
-    untracked_until: Nanos,
-    /// The targets that may have got flows between the last scan and the start of their drain.
+    /// The targets that may have unknown flows of earlier owners, until `unknown_until`.
+    unknown: BTreeSet<TargetId>,
+    unknown_until: Nanos,
+    /// The targets that have had flows for which this owner had no room, each with the time by which
+    /// those flows would have timed out.
+    overflowed: BTreeMap<TargetId, Nanos>,
+    /// The backends whose flows the last scan has taken from the NAT mappings.
+    mapped: BTreeSet<u64>,
+    /// The targets that may have got flows since the last scan, before a drain or by a transfer.
     outdated: BTreeSet<TargetId>,
     /// The time by which every flow through the SAs that this member has seen would have timed out.
     flows_possible_until: Nanos,
@@ -51,10 +59,19 @@ pub(super) struct Counts {
 }
 
 /// Returns the ID of each backend of every service, with the ID of its target.
-fn backends(config: &MemberConfig) -> impl Iterator<Item = (u64, TargetId)> {
+pub(super) fn backends(config: &MemberConfig) -> impl Iterator<Item = (u64, TargetId)> {
     let named = config.services().iter().flat_map(|service| &service.backends);
     let default = config.targets().iter().map(|target| (target.id.0, target.id));
     default.chain(named.map(|backend| (backend.id.0, backend.target)))
+}
+
+/// Returns the IDs of the targets that have NAT delivery under every owner, and of their backends.
+pub(super) fn nat_backends(config: &MemberConfig) -> BTreeSet<u64> {
+    let remote = config.targets().iter().filter(|target| target.member.is_none());
+    let targets = remote.filter(|target| target.delivery == Delivery::Nat);
+    let targets: BTreeSet<TargetId> = targets.map(|target| target.id).collect();
+
+    backends(config).filter(|(_, target)| targets.contains(target)).map(|(id, _)| id).collect()
 }
 
 impl Counts {
@@ -90,8 +107,35 @@ impl Counts {
         self.observe(cx.replica.state(), now);
         self.replace(&cx.config, list.placement.exceptions(), BTreeMap::new());
         let targets = cx.config.targets().iter().map(|target| target.id);
-        self.untracked = targets.filter(|id| !list.fully_listed.contains(id)).collect();
-        self.untracked_until = self.flows_possible_until;
+        self.unknown = targets.filter(|id| !list.fully_listed.contains(id)).collect();
+        self.unknown_until = self.flows_possible_until;
+        self.overflowed.clear();
+        self.mapped.clear();
+
+        // Mappings can outlive their peer's SAs, and only a scan counts them.
+        if cx.replica.state().nat().blocks() > 0 {
+            let targets = cx.config.targets().iter().filter(|it| it.delivery == Delivery::Nat);
+            self.outdated.extend(targets.map(|target| target.id));
+        }
+    }
+
+    /// Notes that the previous owner has transferred its flows. It cannot vouch for the targets
+    /// `unknown` before the time `until`.
+    pub(super) fn complete(&mut self, unknown: BTreeSet<TargetId>, until: Nanos) {
+        self.outdated.append(&mut self.unknown);
+        (self.unknown, self.unknown_until) = (unknown, until);
+    }
+
+    /// Notes that there was no room for a flow, which may belong to any of `targets`.
+    pub(super) fn lose_track(&mut self, now: Nanos, targets: impl Iterator<Item = TargetId>) {
+        self.overflowed.retain(|_, until| *until > now);
+        self.overflowed.extend(targets.map(|target| (target, now.plus_secs(TCP_IDLE_S))));
+    }
+
+    /// Returns the time until which a target may have flows that are in no table and on no list.
+    pub(super) fn untracked_until(&self, target: TargetId) -> Nanos {
+        let inherited = self.unknown.contains(&target).then_some(self.unknown_until);
+        inherited.max(self.overflowed.get(&target).copied()).unwrap_or(Nanos::ZERO)
     }
 
     /// Notes that a standby's list is the one that the owner has now.
@@ -107,7 +151,7 @@ impl Counts {
     }
 
     fn are_all_tracked(&self, now: Nanos, target: TargetId) -> bool {
-        now >= self.untracked_until || !self.untracked.contains(&target)
+        self.mapped.contains(&target.0) || now >= self.untracked_until(target)
     }
 }
 
@@ -121,6 +165,7 @@ impl Placements {
     ) -> BTreeSet<TargetId> {
         let counts = &mut self.counts;
         counts.replace(&cx.config, &findings.exceptions, findings.unlisted.clone());
+        counts.mapped.clone_from(&findings.mapped);
         let targets = cx.config.targets().iter().map(|target| target.id);
         let mut draining: BTreeSet<_> =
             targets.filter(|id| cx.replica.state().is_draining(*id)).collect();
@@ -192,16 +237,16 @@ impl Targets {
     }
 
     /// Returns whether a switchover to the member `to` should wait, because a drain has just begun
-    /// and that member does not know the target's flows yet.
+    /// and that member does not know the target's flows yet, or because this member is still
+    /// fetching the flows of the previous switchover.
     pub(crate) fn delays_switchover(&self, now: Nanos, to: MemberId) -> bool {
         let counts = &self.placements.counts;
-        now < counts.awaited_until && !counts.informed.contains(&to)
+        self.placements.incoming.is_some()
+            || now < counts.awaited_until && !counts.informed.contains(&to)
     }
 
-    /// Marks all counts as incomplete, because a flow table had no room for a connection.
+    /// Notes that a flow table had no room for a connection.
     pub(in crate::targets) fn note_untracked_flow(&mut self, config: &MemberConfig, now: Nanos) {
-        let counts = &mut self.placements.counts;
-        counts.untracked = config.targets().iter().map(|target| target.id).collect();
-        counts.untracked_until = now.plus_secs(TCP_IDLE_S);
+        self.placements.counts.lose_track(now, config.targets().iter().map(|target| target.id));
     }
 }

@@ -85,7 +85,7 @@ impl Part {
 }
 
 impl PlacedFlow {
-    fn of((flow, target): &(Flow, u64)) -> Self {
+    pub(super) fn of((flow, target): &(Flow, u64)) -> Self {
         let octets = |address: IpAddr| match address {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
@@ -102,7 +102,7 @@ impl PlacedFlow {
         }
     }
 
-    fn read(&self) -> Option<(Flow, u64)> {
+    pub(super) fn read(&self) -> Option<(Flow, u64)> {
         let protocol = u8::try_from(self.protocol).ok()?;
         let src_port = u16::try_from(self.source_port).ok()?;
         let dst_port = u16::try_from(self.destination_port).ok()?;

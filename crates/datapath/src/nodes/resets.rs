@@ -1,0 +1,151 @@
+//! Node: resets the TCP connections of a failed backend, and probes idle connections.
+//!
+//! A host accepts a reset only with the exact sequence number that it expects (RFC 5961, 3.2).
+//! Tracking those numbers would cost every packet, but each segment of the client has both:
+//!
+//! ```text
+//!   client                    worker                   target
+//!          <--- SYN-ACK ---    (only if the client is idle)
+//!          ----- ACK ----->
+//!          <---- RST ------           ----- RST ---->
+//! ```
+//!
+//! A client answers a SYN in an established connection with a challenge ACK (RFC 5961, 4.2). With
+//! the ACK flag, that SYN cannot open a connection, and Linux's connection tracking lets it pass.
+//!
+//! A connection that must survive is probed at its target instead, with a bare ACK. A target that
+//! no longer has the connection answers with a reset, which ends the flow (RFC 9293, 3.5.2).
+
+use crate::control::lease::LeaseState;
+use crate::control::services::Chosen;
+use crate::control::tables::Keeps;
+use crate::nodes::delivery::{link, put_link, use_target_port};
+use crate::nodes::inner::Inner;
+use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
+use crate::state::flows::Closed;
+use crate::worker::{Context, Nodes, Origin};
+use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_RST, FLAG_SYN};
+use holdfast_packet::{Flow, PacketBuf, Port, Side, ethernet, ipv4};
+
+/// Returns the flow and the header of a TCP segment that a reset may answer.
+fn resettable<K: Inner>(packet: &[u8]) -> Option<(K, tcp::View<'_>)> {
+    let (flow, _) = K::parse_packet(packet).ok()?;
+    let header = tcp::View::parse(K::transport(packet)?).ok()?;
+    let flags = header.flags() & (FLAG_SYN | FLAG_RST | FLAG_ACK);
+
+    (flow.protocol() == ipv4::PROTOCOL_TCP && flags == FLAG_ACK).then_some((flow, header))
+}
+
+fn reset(flow: Flow, sequence: u32) -> EmptySegment {
+    EmptySegment { flow, sequence, acknowledgement: 0, flags: FLAG_RST }
+}
+
+/// Returns a segment with arbitrary numbers, which are nearly always outside the receiver's window.
+fn stray<K: Inner>(context: &Context<'_>, flow: K, flags: u8) -> EmptySegment {
+    let random = flow.hash(context.now.0);
+    let (sequence, acknowledgement) = (random as u32, (random >> u32::BITS) as u32);
+    EmptySegment { flow: flow.into_flow(), sequence, acknowledgement, flags }
+}
+
+impl<P: Port> Nodes<P> {
+    /// Answers a peer's segment with a reset, and replaces it with a reset for the target. Returns
+    /// `None` if the packet must be dropped instead.
+    #[cold]
+    pub(super) fn reset_both_ends<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        buf: &mut P::Buf,
+        connection: &K,
+        hash: u64,
+    ) -> Option<()> {
+        let Some((own, header)) = resettable::<K>(buf.bytes()) else {
+            // A target that has missed data challenges our reset, and needs the client's answer.
+            return (K::tcp_flags(buf.bytes())? & FLAG_RST != 0).then_some(());
+        };
+        let for_target = reset(own.into_flow(), header.sequence());
+
+        self.reset_peer(context, buf.bytes(), connection);
+        K::parts(self).connections.flows.close(connection, hash, Closed::Fully, context.now);
+
+        if K::is_fragment(buf.bytes()) {
+            // The flow of a fragment has no ports.
+            return None;
+        }
+        *buf = self.build_segment(&for_target)?;
+        Some(())
+    }
+
+    /// Answers a peer's packet with a reset, if it is a segment of an existing TCP connection.
+    #[cold]
+    pub(super) fn reset_peer<K: Inner>(&mut self, context: &Context<'_>, packet: &[u8], flow: &K) {
+        let Some((_, header)) = resettable::<K>(packet) else { return };
+        let segment = reset(flow.reversed().into_flow(), header.acknowledgement());
+        self.send_segment_to_peer::<K>(context, &segment);
+    }
+
+    /// Probes TCP connections, each of which is given with its backend.
+    #[cold]
+    pub(crate) fn probe_flows(&mut self, context: &Context<'_>, flows: &[(Flow, u64)]) {
+        let (lease, _) = self.handover.effective_lease(context.lease);
+        if lease != LeaseState::Valid {
+            return;
+        }
+        self.io.mark_leased();
+
+        for (flow, backend) in flows {
+            let Some(backend) = context.tables.backend(*backend) else { continue };
+            match flow {
+                Flow::V4(key) => self.probe_flow(context, key.packed(), &backend),
+                Flow::V6(key) => self.probe_flow(context, key.packed(), &backend),
+            }
+        }
+    }
+
+    fn probe_flow<K: Inner>(&mut self, context: &Context<'_>, flow: K, backend: &Chosen<'_>) {
+        let tables = context.tables;
+        if tables.policy(&flow.reversed().into_flow()).is_none() {
+            // Neither a probe nor its answer should start a tunnel on demand.
+            return;
+        }
+        if backend.keeps() == Keeps::Reset {
+            let challenge = stray(context, flow.reversed(), FLAG_SYN | FLAG_ACK);
+            return self.send_segment_to_peer::<K>(context, &challenge);
+        }
+        if tables.mapped_backend(&flow.into_flow()).is_some_and(|id| id != backend.id) {
+            // The probe would redirect the mapping of a newer connection with the same ports.
+            return;
+        }
+
+        let Some(mut buf) = self.build_segment(&stray(context, flow, FLAG_ACK)) else { return };
+        context.map_ports_in(std::slice::from_mut(&mut buf));
+        if let Some(port) = backend.target_port {
+            use_target_port::<K>(buf.bytes_mut(), port);
+        }
+        if let Err(reason) = self.deliver(context, buf, (&flow, &flow), backend.target) {
+            context.drop_packet(reason);
+        }
+    }
+
+    fn send_segment_to_peer<K: Inner>(&mut self, context: &Context<'_>, segment: &EmptySegment) {
+        let Some(mut buf) = self.build_segment(segment) else { return };
+        let Ok((flow, inner)) = K::parse_packet(buf.bytes()) else { return };
+        let header = link(context.tables, context.tables.inside_mac, K::ETHER_TYPE);
+        if let Err(reason) = put_link(&mut buf, &header) {
+            return context.drop_packet(reason);
+        }
+
+        let mut outgoing = OutboundBurst::new();
+        outgoing.push(flow, OutboundPacket::new(buf, inner));
+        self.outbound(context, &mut outgoing, Origin::Port);
+    }
+
+    fn build_segment(&mut self, segment: &EmptySegment) -> Option<P::Buf> {
+        // The buffer gets the same headroom as a received frame.
+        let len = ethernet::HEADER_LEN + segment.buffer_len();
+        let mut buf = self.io.alloc_or_count(Side::Inside, len)?;
+        buf.trim_front(ethernet::HEADER_LEN);
+
+        segment.emit(buf.bytes_mut()).ok()?;
+        Some(buf)
+    }
+}
