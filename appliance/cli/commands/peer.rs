@@ -24,7 +24,8 @@ pub(super) enum PeerCommand {
     /// List the connected users and sites, with their addresses and traffic.
     ///
     /// ONLINE is the time since the login, and IDLE the time since the peer's last packet. IN and OUT
-    /// are bytes from and to the peer. A dash means that the value is not known.
+    /// are bytes from and to the peer. A dash means that the value is not known. With --sort or
+    /// --watch, --limit is 10000 by default.
     #[command(after_help = examples![
         "holdfast peer list",
         "holdfast peer list alice",

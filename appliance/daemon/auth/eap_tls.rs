@@ -218,6 +218,8 @@ struct Handshake {
     fragments: TlsFragments,
     /// The reason for which an EAP-TLS login is refused once the peer has received our TLS alert.
     fault: Option<CertificateFault>,
+    /// The description of the peer's refused certificate, until it is reported.
+    certificate: String,
     has_committed: bool,
     deadline: Nanos,
 }
@@ -225,7 +227,14 @@ struct Handshake {
 impl Handshake {
     fn new(tls: ServerConnection) -> Self {
         let fragments = TlsFragments::default();
-        Self { tls, fragments, fault: None, has_committed: false, deadline: Nanos::ZERO }
+        Self {
+            tls,
+            fragments,
+            fault: None,
+            certificate: String::new(),
+            has_committed: false,
+            deadline: Nanos::ZERO,
+        }
     }
 
     fn advance(
@@ -246,7 +255,9 @@ impl Handshake {
         }
         let eap = self.fragments.request(&request.eap);
         Ok(match self.fault {
-            Some(fault) => Answer::Alert { eap, fault },
+            Some(fault) => {
+                Answer::Alert { eap, fault, certificate: std::mem::take(&mut self.certificate) }
+            }
             None => Answer::Challenge { eap, conversation: Conversation::default() },
         })
     }
@@ -258,6 +269,7 @@ impl Handshake {
         if let Err(error) = &outcome {
             log::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
             self.fault = Some(fault_of(error));
+            self.certificate = server_config::REFUSED_CERTIFICATE.take().unwrap_or_default();
         }
         let mut output = Vec::new();
         while self.tls.wants_write() {

@@ -54,7 +54,7 @@ impl ProfileOrder {
 
         let wanted = normal_name(&self.request.user);
         shared.users.retain(|name, _| normal_name(name) == wanted);
-        user_logins(&shared).pop()
+        user_logins(&shared, crate::config::now_unix_s()).pop()
     }
 
     /// Chooses the connection. A local user's profile must be for one that the login really gets.

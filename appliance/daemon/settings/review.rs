@@ -47,6 +47,8 @@ pub struct Review {
     pub intent: Intent,
     /// Whether the client shows the plan. Other clients show only the text of the answer.
     pub shows_plan: bool,
+    /// Whether the change restores an earlier revision.
+    pub is_rollback: bool,
     /// The findings that the member's plan lacks.
     pub findings: Vec<Finding>,
 }
@@ -58,7 +60,13 @@ impl Review {
         intent.is_edit |= change.revert.is_some();
 
         let consent = change.consent.clone().unwrap_or_default();
-        Self { consent, intent, shows_plan: change.plan, findings: Vec::new() }
+        Self {
+            consent,
+            intent,
+            shows_plan: change.plan,
+            is_rollback: change.back_to.is_some(),
+            findings: Vec::new(),
+        }
     }
 
     /// Judges the new passwords in a request, before its preparation may replace them with hashes.
@@ -78,6 +86,10 @@ impl Review {
 
         if self.intent.is_edit {
             plan.findings.retain(|it| it.code != FindingCode::RestrictionOmitted.name());
+        }
+        // The member reports all suspensions that a rollback ends, not only the omitted options.
+        if self.is_rollback {
+            plan.findings.retain(|it| it.remedy != entries::KEEP_SUSPENSION);
         }
         if self.intent.is_restore {
             for hazard in plan.findings.iter_mut().filter(|it| it.is_hazard()) {
@@ -270,7 +282,15 @@ pub(super) fn summarized(findings: Vec<Finding>, most: usize) -> Vec<Finding> {
         kept.append(&mut all);
         if !others.is_empty() {
             let what = format!("{} of this kind", counted(others.len(), "more finding"));
-            let summary = Finding { code, severity, what, ..Finding::default() };
+            let shared = others.first().map(|it| it.remedy.clone());
+            let remedy = shared.filter(|it| others.iter().all(|other| other.remedy == *it));
+            let summary = Finding {
+                code,
+                severity,
+                what,
+                remedy: remedy.unwrap_or_default(),
+                ..Finding::default()
+            };
             kept.push(summary.about(others.into_iter().flat_map(|it| it.subjects)));
         }
     }

@@ -2,8 +2,8 @@
 
 use super::review::{finding_of, summarized};
 use super::{WITNESS, in_one_line, lock};
-use crate::config::Config;
 use crate::config::shared::Reader;
+use crate::config::{Config, now_unix_s};
 use crate::daemon::start::shared_config;
 use holdfast_api::{CheckSettings, CheckedSettings, Failure, FailureCode};
 use holdfast_cluster::{SettingMap, Settings};
@@ -58,7 +58,7 @@ impl RunningCheck {
         if let Some(traffic) = config.traffic.as_ref().filter(|_| self.request.logins) {
             let shared =
                 shared_config(ReadingPurpose::InForce(revision), &config, traffic, Vec::new());
-            checked.logins = user_logins(&shared);
+            checked.logins = user_logins(&shared, now_unix_s());
         } else {
             let findings = config.warnings.iter().filter_map(finding_of).collect();
             checked.findings = summarized(findings, CHECKED_PER_CODE_MAX);

@@ -149,6 +149,7 @@ impl State {
         state.sessions = Sessions::from_wire(std::mem::take(&mut message.sessions))?;
         state.nat = crate::NatPorts::from_wire(&message.nat)?;
         state.bgp = Bgp::from_wire(std::mem::take(&mut message.bgp))?;
+        state.connections.apply(&message.connections, &[]);
         state.settlement = settlement_from_wire(message.settlement)?;
         for ike in std::mem::take(&mut message.ike_sas) {
             let (spi, record) = ike_from_wire(ike, default_owner)?;
@@ -186,6 +187,7 @@ impl State {
         let settings =
             self.settings.digest(is_encrypted) ^ self.crls.digest() ^ self.sessions.log().digest();
         let settings = settings ^ self.nat.holdings.digest() ^ self.bgp.sessions.digest();
+        let settings = settings ^ self.connections.digest();
         let parts: [&[u8]; 4] =
             [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
         // Leave out an empty configuration, so that older releases compute the same hash.
@@ -219,6 +221,7 @@ impl Frozen {
             crls: self.crls.to_wire(),
             sessions: self.sessions.to_wire(),
             bgp: self.bgp.to_wire(),
+            connections: self.connections.after(None).cloned().collect(),
             nat: self.nat.iter().map(|(_, holding)| (**holding).clone()).collect(),
         };
         if let Some(ring) = &self.encryption.ring {
@@ -271,6 +274,13 @@ fn body_to_wire(command: &Command) -> wire::Body {
                 owner: Some(owner_to_wire(*owner)),
                 unix_s: *unix_s,
                 holdings: holdings.clone(),
+            })
+        }
+        Command::RecordConnections { owner, records, removed } => {
+            wire::Body::RecordConnections(wire::RecordConnections {
+                owner: Some(owner_to_wire(*owner)),
+                records: records.clone(),
+                removed: removed.clone(),
             })
         }
         Command::CountSessions { owner, unix_s, traffic } => {
@@ -355,6 +365,9 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             owner: required_owner(change.owner)?,
             command: CrlCommand::from_wire(change.step)?,
         },
+        wire::Body::RecordConnections(wire::RecordConnections { owner, records, removed }) => {
+            Command::RecordConnections { owner: required_owner(owner)?, records, removed }
+        }
         wire::Body::CountSessions(wire::CountSessions { owner, unix_s, traffic }) => {
             Command::CountSessions { owner: required_owner(owner)?, unix_s, traffic }
         }

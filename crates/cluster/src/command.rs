@@ -172,6 +172,15 @@ pub enum Command {
         /// independently.
         holdings: Vec<crate::NatHolding>,
     },
+    /// Records the states and the last failures of connections.
+    RecordConnections {
+        /// The active node that observed the connections.
+        owner: Owner,
+        /// The records that have changed.
+        records: Vec<crate::ConnectionRecord>,
+        /// The names of the connections that are no longer configured.
+        removed: Vec<String>,
+    },
     /// Adds to the byte counts of VPN sessions, and produces the end records of ended sessions.
     CountSessions {
         /// The active node that counted the traffic.
@@ -354,6 +363,7 @@ impl Command {
             Self::Bgp { .. } => level::ROUTING,
             Self::SetLogKeys { .. } => level::CONTAINMENT,
             Self::SetNatPorts { .. } => level::NAT,
+            Self::RecordConnections { .. } => level::SERVERS,
             Self::CountSessions { .. } => level::SESSION_LOG,
             Self::Settings { command: SettingsCommand::Propose { edits, .. }, .. }
                 if edits.iter().any(crate::SettingEdit::is_amendment) =>
@@ -399,6 +409,7 @@ impl Command {
             | Self::Crl { owner, .. }
             | Self::Bgp { owner, .. }
             | Self::SetNatPorts { owner, .. }
+            | Self::RecordConnections { owner, .. }
             | Self::CountSessions { owner, .. }
             | Self::Settle { owner, .. } => Some(*owner),
             Self::Noop

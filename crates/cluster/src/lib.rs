@@ -60,6 +60,7 @@ mod bgp;
 mod codec;
 mod command;
 mod configuration;
+mod connections;
 mod crls;
 mod digest;
 mod effect;
@@ -92,6 +93,7 @@ pub use bgp::{Bgp, BgpChange, BgpRoute, BgpSession, BgpStep};
 pub use codec::CodecError;
 pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
+pub use connections::ConnectionRecords;
 pub use crls::{CrlCommand, CrlOrigin, Crls, DELTA_CRL_PREFIX, StoredCrl};
 pub use effect::{Effect, Refusal};
 pub use encryption::{Keyring, RecipientKey};
@@ -99,9 +101,9 @@ pub use generated::change_api::Command as ApiCommand;
 pub use generated::change_revocations::Command as RevocationCommand;
 pub use generated::session_change::Step as SessionStep;
 pub use generated::{
-    AcceptKey, ApiAccess, ApiListener, ApiToken, BgpPath, BgpRecord, CaHistory, HolderKey, LogKeys,
-    NatHolding, PortRange, Rekeyed, RestrictedCa, Revocations, Revoked, SessionChange, SessionPeer,
-    SessionTraffic, SessionUsage,
+    AcceptKey, ApiAccess, ApiListener, ApiToken, BgpPath, BgpRecord, CaHistory, ConnectionRecord,
+    HolderKey, LogKeys, NatHolding, PortRange, Rekeyed, RestrictedCa, Revocations, Revoked,
+    SessionChange, SessionPeer, SessionTraffic, SessionUsage,
 };
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
 pub use invitations::{

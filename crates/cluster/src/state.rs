@@ -2,6 +2,7 @@
 
 use crate::bgp::Bgp;
 use crate::command::{Command, GrantItem, StateChange};
+use crate::connections::ConnectionRecords;
 use crate::crls::Crls;
 use crate::effect::{Effect, Refusal};
 use crate::encryption::Encryption;
@@ -56,6 +57,7 @@ pub struct State {
     pub(crate) sessions: Sessions,
     pub(crate) nat: NatPorts,
     pub(crate) bgp: Bgp,
+    pub(crate) connections: ConnectionRecords,
     pub(crate) encryption: Encryption,
     /// The number of SA records that belong to the currently active node. All other records are
     /// inherited.
@@ -88,6 +90,7 @@ pub struct Frozen {
     pub(crate) sessions: SessionLog,
     pub(crate) nat: RecordMap<u64, Arc<NatHolding>>,
     pub(crate) bgp: Bgp,
+    pub(crate) connections: ConnectionRecords,
     pub(crate) encryption: Encryption,
 }
 
@@ -114,8 +117,9 @@ impl State {
         let settings = Arc::clone(&self.settings);
         let (crls, sessions) = (self.crls.clone(), self.sessions.log().clone());
         let (nat, bgp) = (self.nat.holdings.clone(), self.bgp.clone());
+        let connections = self.connections.clone();
         let rest = self.freeze_without_records();
-        Frozen { ike_sas, children, settings, crls, sessions, nat, bgp, ..rest }
+        Frozen { ike_sas, children, settings, crls, sessions, nat, bgp, connections, ..rest }
     }
 
     pub(crate) fn freeze_without_records(&self) -> Frozen {
@@ -134,8 +138,15 @@ impl State {
             sessions: SessionLog::default(),
             nat: RecordMap::default(),
             bgp: Bgp::default(),
+            connections: ConnectionRecords::default(),
             encryption: self.encryption.clone(),
         }
+    }
+
+    /// Returns the recorded states and failures of the connections.
+    #[must_use]
+    pub const fn connections(&self) -> &ConnectionRecords {
+        &self.connections
     }
 
     /// Applies the Raft log entry at `index` to the replicated state and returns its effects.
@@ -184,11 +195,25 @@ impl State {
                 self.owned_by(*owner).and_then(|()| self.crls.apply(command)).map(|()| Vec::new())
             }
             Command::CountSessions { owner, unix_s, traffic } => self.owned_by(*owner).map(|()| {
-                traffic.iter().for_each(|it| self.sessions.count(owner.epoch.0, *unix_s, it));
+                for counted in traffic {
+                    if counted.bytes_in > 0 && self.membership.level() >= crate::level::SERVERS {
+                        self.sessions.note_packets(counted.id, *unix_s);
+                    }
+                    self.sessions.count(owner.epoch.0, *unix_s, counted);
+                }
                 Vec::new()
             }),
+            Command::RecordConnections { owner, records, removed } => {
+                self.owned_by(*owner).map(|()| {
+                    self.connections.apply(records, removed);
+                    Vec::new()
+                })
+            }
             Command::SetNatPorts { owner, unix_s, holdings } => self.owned_by(*owner).map(|()| {
-                holdings.iter().map(|it| self.set_nat_ports(owner.epoch.0, *unix_s, it)).collect()
+                holdings
+                    .iter()
+                    .flat_map(|it| self.set_nat_ports(owner.epoch.0, *unix_s, it))
+                    .collect()
             }),
             Command::Bgp { owner, changes } => {
                 self.owned_by(*owner).map(|()| self.bgp.apply(index, changes))
@@ -214,7 +239,7 @@ impl State {
         }
         for spi in self.ike_sas.iter().map(|(spi, _)| spi).collect::<Vec<_>>() {
             self.set_ike(spi, None);
-            self.sessions.abandon(spi);
+            self.abandon_session(spi);
         }
     }
 
@@ -290,23 +315,22 @@ impl State {
         }
         for change in changes {
             self.follow_exposure(change, &mut exposures);
-            self.change_session(owner, change);
+            self.change_session(owner, change, &mut effects);
         }
         Ok(effects)
     }
 
     /// Applies an accepted change of the SA records to the VPN session log.
-    fn change_session(&mut self, owner: Owner, change: &StateChange) {
+    fn change_session(&mut self, owner: Owner, change: &StateChange, effects: &mut Vec<Effect>) {
         match change {
             StateChange::Session(change) => {
                 let is_new = self
                     .children_of(IkeSpi(change.ike))
                     .filter_map(|spi| self.child(spi))
                     .all(|child| child.order >> ORDER_BITS_IN_ENTRY == self.applied);
-                let nat = (self.membership.level() >= crate::level::NAT).then_some(&self.nat);
-                self.sessions.apply(owner.epoch.0, change, is_new, nat);
+                effects.extend(self.apply_session(owner.epoch.0, change, is_new));
             }
-            StateChange::DeleteIkeSa { spi, .. } => self.sessions.abandon(*spi),
+            StateChange::DeleteIkeSa { spi, .. } => self.abandon_session(*spi),
             _ => {}
         }
     }

@@ -105,6 +105,8 @@ pub enum Reply {
         packet: Vec<u8>,
         /// The reason for the failed EAP-TLS login, to report to the operator.
         reason: Failure,
+        /// A description of the peer's certificate if that was refused, and otherwise empty.
+        certificate: String,
     },
     /// Pass the peer's EAP response to a RADIUS server or to the local TLS server, and pass the
     /// result to [`Authenticator::handle_answer`].
@@ -373,11 +375,11 @@ impl Authenticator {
             Answer::Invalid => self.server_failed(Failure::InvalidAnswer),
             Answer::Reject => self.server_failed(Failure::Rejected),
             Answer::TlsRejected(fault) => self.fail(Failure::Certificate(fault)),
-            Answer::Alert { eap, fault } => match Packet::parse(&eap) {
+            Answer::Alert { eap, fault, certificate } => match Packet::parse(&eap) {
                 Ok(packet) if packet.code == packet::REQUEST => {
                     self.identifier = packet.identifier;
                     self.stage = Stage::Certificate { is_begun: true };
-                    Reply::Alert { packet: eap, reason: Failure::Certificate(fault) }
+                    Reply::Alert { packet: eap, reason: Failure::Certificate(fault), certificate }
                 }
                 _ => self.fail(Failure::Certificate(fault)),
             },

@@ -75,6 +75,8 @@ pub enum Answer {
         eap: Vec<u8>,
         /// The reason why the local EAP-TLS server rejected the peer.
         fault: CertificateFault,
+        /// A description of the peer's certificate if that was refused, and otherwise empty.
+        certificate: String,
     },
     /// The server acknowledged an accounting request (Accounting-Response).
     AccountingResponse,

@@ -1,5 +1,5 @@
 //! Counts the SAs of each connection as their records change, so that no list or status has to visit
-//! all SAs. Every member counts, so a new owner knows since when a connection has been up or down.
+//! all SAs. Every member counts, so a new owner knows the numbers at once.
 
 use holdfast_api::ConnectionState;
 use holdfast_cluster::limits::CONNECTIONS_MAX;
@@ -72,6 +72,7 @@ impl Census {
             connection: Arc::clone(&record.connection),
             children: children.saturating_add_signed(added_children),
             is_unresponsive: holdfast_ike::is_unresponsive(record.state.as_bytes()),
+            is_deleted: crate::liveness::has_unanswered_delete(state, spi),
         });
         if before == after {
             return;
@@ -94,7 +95,8 @@ impl Census {
         let tally = self.tallies.entry(Arc::clone(name)).or_default();
         let previous = tally.state();
         if sa.is_unresponsive {
-            tally.unresponsive_children = apply(tally.unresponsive_children, sa.children);
+            let children = if sa.is_deleted { 0 } else { sa.children };
+            tally.unresponsive_children = apply(tally.unresponsive_children, children);
         } else {
             tally.peers = apply(tally.peers, 1);
             tally.live_children = apply(tally.live_children, sa.children);
@@ -145,6 +147,8 @@ pub(crate) struct CountedSa {
     connection: Arc<str>,
     children: u64,
     is_unresponsive: bool,
+    /// Whether the SA is unresponsive only to its Delete.
+    is_deleted: bool,
 }
 
 impl CountedSa {
@@ -201,6 +205,5 @@ impl Tally {
 
 /// Returns the open VPN session that an IKE SA carries.
 pub(crate) fn session_of(state: &State, ike: IkeSpi) -> Option<&Session> {
-    let sessions = state.sessions();
-    sessions.of_holder(sessions.holder_of(ike)?).find(|it| it.usage.ike == ike.0)
+    state.sessions().of_ike_sa(ike)
 }

@@ -56,6 +56,7 @@ mod path;
 mod record;
 mod signature;
 mod store;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -74,4 +75,5 @@ pub use name::Name;
 pub use record::CertificatePath;
 pub use signature::{AuthData, Hashes, METHOD_SHARED_KEY};
 pub use store::{CaEntry, CaStore, CrlProblem};
+pub use summary::{format_time, summarize_certificates};
 pub use trust::{Presented, Trust, to_pem};

@@ -114,10 +114,13 @@ fn all_front_ends_agree_across_a_failover_and_every_dashboard_and_alert_query_re
     let mut prometheus = start_prometheus(&watched);
     watched.generate_traffic(Duration::from_secs(5)).expect("there is traffic");
     states.expect_all(&watched);
+    let history = states::States::history(&watched);
+    states.expect_history(&watched, &history);
 
     let owner = watched.fail_owner().expect("a member takes over");
     println!("member {owner} owns");
     states.expect_all(&watched);
+    states.expect_history(&watched, &history);
 
     let (dashboard, alerts) = (queries_of_dashboard(), queries_of_alerts());
     assert!(dashboard.len() > 10 && alerts.len() > 9, "{dashboard:?} {alerts:?}");

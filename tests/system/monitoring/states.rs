@@ -10,11 +10,15 @@ use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The states that raise the alert. Each connection is named after its state.
 const OUTAGES: [&str; 6] =
     ["bgp_down", "down", "initiating", "no_child_sa", "partial", "unresponsive"];
 const NORMAL: [&str; 3] = ["disabled", "idle", "up"];
+
+/// The age from which a state is replicated, and a time that only follows the clock is noticed.
+const SETTLED: Duration = Duration::from_secs(3);
 
 /// A value for each of the test's connections.
 type Answer = BTreeMap<String, String>;
@@ -66,8 +70,8 @@ impl States {
     pub(super) fn expect_all(&self, watched: &MonitoredCluster) {
         let expected = each(|name| Some(name));
         for member in watched.cluster.numbers() {
-            agree("the CLI", &expected, || of_cli(watched, member));
-            agree("the page", &expected, || of_page(watched, member));
+            agree("the CLI", &expected, || of_rows(&cli_rows(watched, member)));
+            agree("the page", &expected, || of_rows(&page_rows(watched, member)));
         }
         agree("the HTTP API", &expected, || of_rows(&shell(watched, &self.curl)["connections"]));
 
@@ -81,12 +85,48 @@ impl States {
 
         let list = watched.cluster.run_cli(1, &["connection", "list"]).expect("a list");
         let failures = columns(&list["connections"], "/name", "/last_failure");
-        assert!(failures["no_child_sa"].starts_with("phase 2: "), "{failures:?}");
+        assert_eq!(failures["no_child_sa"], "phase 2: selectors unacceptable");
 
         let notices =
             watched.cluster.run_cli(1, &["status"]).expect("a status")["notices"].to_string();
         assert!(notices.contains("connection no_child_sa has no Child SA"), "{notices}");
         assert!(!notices.contains("connection disabled"), "{notices}");
+    }
+
+    /// Returns the CLI's rows once each connection has had its state for a while.
+    pub(super) fn history(watched: &MonitoredCluster) -> Value {
+        let is_settled = |row: &Value| {
+            let since = Duration::from_millis(row["since_unix_ms"].as_u64().unwrap_or(0));
+            !since.is_zero() && (UNIX_EPOCH + since).elapsed().is_ok_and(|it| it >= SETTLED)
+        };
+        let rows = wait_until("a time for each state", TIMEOUT, || {
+            let rows = cli_rows(watched, 1);
+            Ok(rows.as_array().is_some_and(|it| it.iter().all(is_settled)).then_some(rows))
+        });
+        rows.expect("the times stand still")
+    }
+
+    /// Compares `history` with the front ends that show times and failures. The page gets its
+    /// failures from the HTTP API.
+    pub(super) fn expect_history(&self, watched: &MonitoredCluster, history: &Value) {
+        let times = |rows: &Value| columns(rows, "/name", "/since_unix_ms");
+        let failures = |rows: &Value| {
+            let mut failures = columns(rows, "/name", "/last_failure");
+            // These two keep trying, and find new reasons.
+            failures.retain(|name, _| name != "initiating" && name != "bgp_down");
+            failures
+        };
+
+        let api_rows = || shell(watched, &self.curl)["connections"].clone();
+        agree("the HTTP API's times", &times(history), || times(&api_rows()));
+        agree("the HTTP API's failures", &failures(history), || failures(&api_rows()));
+        for member in watched.cluster.numbers() {
+            agree("the CLI's times", &times(history), || times(&cli_rows(watched, member)));
+            agree("the CLI's failures", &failures(history), || {
+                failures(&cli_rows(watched, member))
+            });
+            agree("the page's times", &times(history), || times(&page_rows(watched, member)));
+        }
     }
 
     /// Takes the majority away from member 1, which then must not show any connection as up.
@@ -96,8 +136,8 @@ impl States {
         }
 
         let expected = each(|name| Some(if name == "disabled" { name } else { "unknown" }));
-        agree("the CLI", &expected, || of_cli(watched, 1));
-        agree("the page", &expected, || of_page(watched, 1));
+        agree("the CLI", &expected, || of_rows(&cli_rows(watched, 1)));
+        agree("the page", &expected, || of_rows(&page_rows(watched, 1)));
         agree("the metric", &Answer::new(), || {
             of_query(watched, "holdfast_connection_up", "/value/1")
         });
@@ -146,20 +186,19 @@ fn agree(front_end: &str, expected: &Answer, ask: impl Fn() -> Answer) {
     let mut found = Answer::new();
     let outcome = wait_until(front_end, TIMEOUT, || {
         found = ask();
-        found.retain(|name, _| OUTAGES.iter().chain(&NORMAL).any(|it| it == name));
         Ok((found == *expected).then_some(()))
     });
     assert_eq!(found, *expected, "{outcome:?}");
 }
 
-fn of_cli(watched: &MonitoredCluster, member: u8) -> Answer {
+fn cli_rows(watched: &MonitoredCluster, member: u8) -> Value {
     let list = watched.cluster.run_cli(member, &["connection", "list"]).expect("a list");
-    of_rows(&list["connections"])
+    list["connections"].clone()
 }
 
-fn of_page(watched: &MonitoredCluster, member: u8) -> Answer {
+fn page_rows(watched: &MonitoredCluster, member: u8) -> Value {
     let data = shell(watched, &format!("curl http://{}/data.json", watched.address(member)));
-    of_rows(&data["connection_list"])
+    data["connection_list"].clone()
 }
 
 fn of_query(watched: &MonitoredCluster, query: &str, value: &str) -> Answer {
@@ -173,9 +212,13 @@ fn of_rows(rows: &Value) -> Answer {
 }
 
 fn columns(rows: &Value, name: &str, value: &str) -> Answer {
-    let text = |row: &Value, pointer| Some(row.pointer(pointer)?.as_str()?.to_owned());
+    let text = |row: &Value, pointer| {
+        let cell = row.pointer(pointer)?;
+        Some(cell.as_str().map_or_else(|| cell.to_string(), str::to_owned))
+    };
     let rows = rows.as_array().into_iter().flatten();
-    rows.filter_map(|row| Some((text(row, name)?, text(row, value)?))).collect()
+    let cells = rows.filter_map(|row| Some((text(row, name)?, text(row, value)?)));
+    cells.filter(|(name, _)| OUTAGES.iter().chain(&NORMAL).any(|it| it == name)).collect()
 }
 
 /// Runs a curl command beside the exporters. Returns null while its server is not ready.

@@ -26,22 +26,28 @@ impl Phase {
 
     /// Returns the default proposals without their optional ML-KEM. Writing that into a connection
     /// would make the gateway initiate with it.
-    const fn defaults(self) -> [&'static str; 2] {
+    fn defaults(self) -> Vec<String> {
         match self {
-            Self::Ike => [
-                "aes256gcm16-aes128gcm16-prfsha256-prfsha384-prfsha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048",
-                "aes256-aes128-sha256-sha384-sha512-curve25519-ecp256-ecp384-ecp521-modp3072-modp4096-modp2048",
-            ],
-            Self::Esp => ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256"],
+            Self::Ike => {
+                IkeProposal::defaults().iter().map(IkeProposal::classic_keywords).collect()
+            }
+            Self::Esp => {
+                EspProposal::defaults().iter().map(EspProposal::classic_keywords).collect()
+            }
         }
     }
 
     /// Returns the proposals that a connection has, or else the defaults.
     pub(super) fn proposals(self, entry: &Entry) -> Result<Vec<Proposal>, Fault> {
-        let own: Vec<_> = entry.items(self.option()).iter().filter_map(|it| it.as_str()).collect();
-        let texts = if own.is_empty() { self.defaults().into() } else { own };
+        let own: Vec<_> = entry
+            .items(self.option())
+            .iter()
+            .filter_map(|it| it.as_str())
+            .map(str::to_owned)
+            .collect();
+        let texts = if own.is_empty() { self.defaults() } else { own };
 
-        let parsed = texts.into_iter().map(|text| Algorithm::list(text, None).map(Proposal));
+        let parsed = texts.iter().map(|text| Algorithm::list(text, None).map(Proposal));
         parsed.collect::<Result<_, _>>().map_err(|what| invalid(self.option().name, &what))
     }
 
@@ -183,10 +189,10 @@ mod tests {
 
     #[test]
     fn algorithms_on_our_sheet_can_be_typed_as_they_read() {
-        let others = ["aes192ctr-aes128gmac-chacha20poly1305-sha1-prfsha1-modp1024"];
+        let others = ["aes192ctr-aes128gmac-chacha20poly1305-sha1-prfsha1-modp1024".to_owned()];
         let texts = Phase::Ike.defaults().into_iter().chain(others);
 
-        for algorithm in texts.flat_map(|it| Algorithm::list(it, None).unwrap()) {
+        for algorithm in texts.flat_map(|it| Algorithm::list(&it, None).unwrap()) {
             let read = Algorithm::list(&label(algorithm.keyword), Some(algorithm.kind)).unwrap();
             assert_eq!(Vec::from_iter(read.iter().map(|it| it.keyword)), [algorithm.keyword]);
         }

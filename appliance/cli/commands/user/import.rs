@@ -201,17 +201,17 @@ impl ImportArguments {
         remarks: &mut BTreeSet<String>,
     ) -> Result<BTreeMap<String, Vec<&'a Row>>, Fault> {
         // A plan lists only the users whom it changes, and only a limited number of them.
-        let mut connections = logins(socket);
+        let mut logins = logins(socket);
         for part in users.chunks(PLANNED_LOGINS_MAX) {
             let plan = preview(socket, edit_request(settings.revision, settings_of(part)))?;
-            connections.extend(plan.logins.into_iter().map(|it| (it.user, it.connections)));
+            logins.extend(plan.logins.into_iter().map(|it| (it.user.clone(), it)));
         }
 
         let settings = as_map(settings);
         let (mut wanted, mut skipped) =
             (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for User { row, origin, .. } in users {
-            let actual = connections.remove(&row.name).unwrap_or_default();
+            let actual = logins.remove(&row.name).unwrap_or_default().connections;
             let reason = if *origin == Origin::Existing && self.profile_file(row, kind).exists() {
                 "the file already exists"
             } else if actual.is_empty() {

@@ -8,8 +8,8 @@ use crate::cli::render::{Column, Table, Width, escape, or_dash};
 use crate::cli::settings::{check_running, fetch};
 use crate::common::plural::counted;
 use crate::config::edit::Entry;
-use crate::config::{now_unix_s, parse_expiry};
-use holdfast_options::daemon::user::{DISABLED, EXPIRES, GROUPS, SECTION};
+use holdfast_api::UserLogin;
+use holdfast_options::daemon::user::{EXPIRES, GROUPS, SECTION};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use std::path::Path;
 #[derive(Debug, serde::Serialize)]
 struct UserRow {
     name: String,
-    state: &'static str,
+    state: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -28,16 +28,12 @@ struct UserRow {
 }
 
 impl UserRow {
-    fn new(entry: &Entry, connections: Option<Vec<String>>) -> Self {
+    fn new(entry: &Entry, login: Option<UserLogin>) -> Self {
         // A file may have the date without quotes.
         let expires =
             entry.get(EXPIRES).map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned));
-        let state = match expires.as_deref().map(parse_expiry) {
-            _ if entry.get(DISABLED) == Some(&true.into()) => "disabled",
-            Some(Ok(end)) if end <= now_unix_s() => "expired",
-            Some(Err(_)) => "unknown",
-            _ => "enabled",
-        };
+        let (state, connections) = login.map(|it| (it.state, it.connections)).unzip();
+        let state = state.filter(|it| !it.is_empty()).unwrap_or_else(|| "unknown".to_owned());
 
         let groups = entry.items(GROUPS).iter().filter_map(|it| Some(it.as_str()?.to_owned()));
         Self {
@@ -90,7 +86,7 @@ fn table(rows: &[UserRow], width: Width) -> String {
         table = table.column(Column::Text("GROUPS"), |row| row.groups.join(", "));
     }
     table = table.column(Column::Text("CONNECTION"), UserRow::connection);
-    table = table.column(Column::Key("STATE"), |row| row.state);
+    table = table.column(Column::Key("STATE"), |row| &row.state);
     if rows.iter().any(|row| row.expires.is_some()) {
         table = table.column(Column::Key("EXPIRES"), |row| or_dash(row.expires.as_ref()));
     }
@@ -98,10 +94,10 @@ fn table(rows: &[UserRow], width: Width) -> String {
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
-/// Returns the connections that each local user can get. A daemon of an earlier release names none.
-pub(super) fn logins(socket: &Path) -> BTreeMap<String, Vec<String>> {
+/// Returns each local user's state and connections. A daemon of an earlier release names none.
+pub(super) fn logins(socket: &Path) -> BTreeMap<String, UserLogin> {
     let logins = check_running(socket, true).map(|it| it.logins).unwrap_or_default();
-    logins.into_iter().map(|it| (it.user, it.connections)).collect()
+    logins.into_iter().map(|it| (it.user.clone(), it)).collect()
 }
 
 /// Returns a warning if the local user `name` does not get `connection`.
@@ -111,7 +107,7 @@ pub(in crate::cli) fn other_connection(
     connection: &str,
 ) -> Option<String> {
     let logins = logins(socket);
-    let actual = logins.get(&spelling(logins.keys().map(String::as_str), name)?)?;
+    let actual = &logins.get(&spelling(logins.keys().map(String::as_str), name)?)?.connections;
     let first = actual.first().filter(|_| actual.iter().all(|it| it != connection))?;
     Some(format!(
         "warning: with a password, user {name:?} gets connection {first:?} instead of {connection:?}, whichever profile the device has"
@@ -124,14 +120,19 @@ mod tests {
 
     #[test]
     fn user_list_shows_the_groups_the_state_and_the_expiry() {
-        for (options, expected) in [
-            ("groups = ['staff', 'Domain Admins']", "ann staff, Domain Admins unknown enabled"),
-            ("expires = '2999-01-01'", "ann unknown enabled 2999-01-01"),
-            ("expires = '2021-01-01'", "ann unknown expired 2021-01-01"),
-            ("disabled = true", "ann unknown disabled"),
+        for (options, state, expected) in [
+            (
+                "groups = ['staff', 'Domain Admins']",
+                "enabled",
+                "ann staff, Domain Admins none enabled",
+            ),
+            // The daemon's clock decides.
+            ("expires = '2999-01-01'", "expired", "ann none expired 2999-01-01"),
+            ("", "", "ann none unknown"),
         ] {
             let entry = Entry::parse(SECTION, &format!("name = 'ann'\n{options}")).unwrap();
-            let shown = table(&[UserRow::new(&entry, None)], Width::Any);
+            let login = UserLogin { state: state.to_owned(), ..UserLogin::default() };
+            let shown = table(&[UserRow::new(&entry, Some(login))], Width::Any);
             assert!(
                 Vec::from_iter(shown.split_whitespace()).join(" ").contains(expected),
                 "{shown}"

@@ -3,7 +3,7 @@
 
 use crate::common::tls_signatures::signature_methods;
 use holdfast_ike::Identity;
-use holdfast_pki::{Credential, Name, PkiError, Trust, ecdsa};
+use holdfast_pki::{Credential, Name, PkiError, Trust, ecdsa, summarize_certificates};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -12,6 +12,7 @@ use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{
     CertificateError, DistinguishedName, Error, ServerConfig, SignatureAlgorithm, SignatureScheme,
 };
+use std::cell::Cell;
 use std::sync::{Arc, LazyLock};
 
 /// The signature schemes that clients may use: those of ring, and ECDSA with P-521 or SHA-512.
@@ -130,6 +131,12 @@ impl Signer for SchemeSigner {
     }
 }
 
+thread_local! {
+    /// The description of the certificate that this thread has just refused. rustls keeps no refused
+    /// certificate, and an error that carried the text would send the client a less exact alert.
+    pub(super) static REFUSED_CERTIFICATE: Cell<Option<String>> = const { Cell::new(None) };
+}
+
 /// A verifier that applies the same rules to users' certificates as to the certificates of IKE
 /// peers.
 #[derive(Debug)]
@@ -150,9 +157,12 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = std::iter::once(own).chain(others).map(|it| it.as_ref());
-        let name = self.trust.identify(now.as_secs(), &chain.collect::<Vec<_>>(), "");
-        name.map(|_| ClientCertVerified::assertion()).map_err(to_tls_error)
+        let chain: Vec<_> = std::iter::once(own).chain(others).map(|it| it.as_ref()).collect();
+        if let Err(error) = self.trust.identify(now.as_secs(), &chain, "") {
+            REFUSED_CERTIFICATE.set(summarize_certificates(&chain, now.as_secs()));
+            return Err(to_tls_error(error));
+        }
+        Ok(ClientCertVerified::assertion())
     }
 
     signature_methods!();

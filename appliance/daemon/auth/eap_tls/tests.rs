@@ -123,7 +123,7 @@ fn log_in(
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
-            Reply::Alert { packet, reason } => (request, reported) = (packet, Some(reason)),
+            Reply::Alert { packet, reason, .. } => (request, reported) = (packet, Some(reason)),
             Reply::Success(success) => return (Ok(success), count),
             Reply::Failure { reason, .. } => {
                 assert!(
@@ -290,10 +290,11 @@ fn eap_tls_refusal_reason_is_reported_together_with_the_tls_alert() {
             }
         };
         let last = (0..20).find_map(step);
-        assert!(
-            matches!(last, Some(Answer::Alert { fault: CertificateFault::Untrusted, .. })),
-            "{last:?}"
-        );
+        let Some(Answer::Alert { fault: CertificateFault::Untrusted, certificate, .. }) = last
+        else {
+            panic!("{last:?}")
+        };
+        assert!(certificate.contains("CN=Another authority of tests"), "{certificate}");
     }
 }
 

@@ -24,6 +24,9 @@ const RESTRICTIONS: [&Declaration; 9] = [
     connection::REMOTE_ID,
 ];
 
+/// The remedy of the findings about an omitted `disabled` or `expires`, and of no others.
+pub(super) const KEEP_SUSPENSION: &str = "repeat the option, or give it another value";
+
 /// A list entry's name, and its texts before and after a change. A new entry had an empty text.
 struct Edit<'a> {
     name: &'a str,
@@ -59,7 +62,8 @@ pub(super) fn findings(
             ],
             "user" => vec![
                 edit.omitted_disabling(list, user::DISABLED),
-                edit.omitted_restrictions(list, &[user::EXPIRES]),
+                edit.omitted_restrictions(list, &[user::EXPIRES])
+                    .map(|it| Finding { remedy: KEEP_SUSPENSION.to_owned(), ..it }),
                 edit.omitted_groups(&used),
                 edit.unused_groups(&used),
                 edit.unusable_name(),
@@ -101,8 +105,7 @@ impl Edit<'_> {
             "{list} {:?} is enabled again, because the new entry omits {option}",
             self.name
         );
-        let remedy = "repeat the option, or set it to false";
-        Some(Finding::new(FindingCode::RestrictionOmitted, Severity::Hazard, what, remedy))
+        Some(Finding::new(FindingCode::RestrictionOmitted, Severity::Hazard, what, KEEP_SUSPENSION))
     }
 
     fn omitted_groups(&self, used: &BTreeSet<&String>) -> Option<Finding> {

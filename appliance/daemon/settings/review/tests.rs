@@ -147,7 +147,13 @@ fn fault_is_refused_if_the_change_is_strict_or_it_stops_traffic_but_never_in_a_r
     ] {
         let consent = Consent { strict, accept: vec![accept.to_owned()] };
         let intent = Intent { is_restore, ..Intent::default() };
-        let mut review = Review { consent, intent, findings: findings.clone(), shows_plan: true };
+        let mut review = Review {
+            consent,
+            intent,
+            findings: findings.clone(),
+            shows_plan: true,
+            is_rollback: false,
+        };
         let ends = vec![EndingSas { connection: ending.to_owned(), ike_sas: 1, child_sas: 0 }];
         let mut plan = SettingsPlan { ends, ..SettingsPlan::default() };
 
@@ -174,7 +180,11 @@ fn taking_inside_hosts_is_refused_without_strict_only_while_peers_are_connected(
 
 #[test]
 fn connection_that_the_user_will_not_get_is_a_hazard() {
-    let login = UserLogin { user: "dora".to_owned(), connections: vec!["people".to_owned()] };
+    let login = UserLogin {
+        user: "dora".to_owned(),
+        connections: vec!["people".to_owned()],
+        ..UserLogin::default()
+    };
     let plan = SettingsPlan { logins: vec![login], ..SettingsPlan::default() };
     let found = ["", "people", "contractors"].map(|name| {
         let intent = Intent { connection: name.to_owned(), ..Intent::default() };
@@ -193,4 +203,27 @@ fn plan_warns_once_when_a_named_service_takes_the_last_target_of_the_default_ser
     assert_eq!(codes(&named, HUB), ["default_service_changed"]);
     assert_eq!(codes(&kept, &named), ["server_unreachable"]);
     assert_eq!([codes(HUB, &kept), codes(&named, &named)], [[""; 0]; 2]);
+}
+
+#[test]
+fn rollback_leaves_ended_suspensions_to_the_member_and_reports_other_omissions() {
+    let remaining = |before: &str, after: &str| {
+        let mut review = Review::of(&ChangeSettings { back_to: Some(1), ..<_>::default() });
+        review.findings = between(before, after);
+        let mut plan = SettingsPlan::default();
+        review.complete(&mut plan, false);
+        Vec::from_iter(plan.findings.into_iter().filter(Finding::is_hazard).map(|it| it.what))
+    };
+
+    let with_users =
+        |options| (0..9).fold(HUB.to_owned(), |all, it| all + &user(&format!("u{it}")) + options);
+    let suspended = with_users("disabled = true\nexpires = '2020-01-01'\n");
+    assert_eq!(remaining(&suspended, &with_users("")), [""; 0]);
+
+    let restricted =
+        HUB.replace("name = 'acme'", "name = 'acme'\ndisabled = true\nallow_both_ways = true");
+    assert_eq!(
+        remaining(&restricted, HUB),
+        [r#"connection "acme" is no longer restricted by allow_both_ways"#]
+    );
 }

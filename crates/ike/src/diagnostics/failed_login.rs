@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 
-use holdfast_eap::{CertificateFault, Failure, Progress};
+use holdfast_eap::{CertificateFault, Failure, Progress, Proof};
 
 use crate::codec::{Chain, Header, Payloads};
 use crate::context::{Context, Outbox, Settings};
@@ -16,7 +16,7 @@ use crate::diagnostics::refused::{
 };
 use crate::exchanges::eap::Stage;
 use crate::exchanges::responder::Responder;
-use crate::policy::config::Identity;
+use crate::policy::config::{Connection, Identity};
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Path, Pending, Phase};
@@ -32,6 +32,8 @@ pub(crate) enum Ending<'a> {
     Excluded(&'a RefusedPeer),
     /// The login ends because EAP authentication has failed.
     Eap(Failure),
+    /// EAP-TLS has failed. The text describes the peer's certificate, if that was refused.
+    Tls(Failure, &'a str),
     /// The IKE client gives up its login with an INFORMATIONAL request, with or without
     /// AUTHENTICATION_FAILED.
     Left {
@@ -233,7 +235,9 @@ impl HalfOpen {
 
         let (reason, offered, accepted) = cause(self, ending);
         let tried: Vec<_> = match (stage, &identity) {
-            (Some(_), _) => settings.eap_connections().collect(),
+            (Some(_), _) => {
+                Vec::from_iter(self.probable_connection(settings, identity.as_ref(), ending))
+            }
             (None, Some(identity)) => settings.admitting(identity),
             (None, None) => return settings.nameless_refusal(peer, reason, offered, accepted),
         };
@@ -242,7 +246,15 @@ impl HalfOpen {
                 let forbidding = tried.iter().copied().filter(|it| !it.accepts_suite(&self.suite));
                 (self.suite.to_string(), shortened(accepted_suites(&Vec::from_iter(forbidding))))
             }
-            _ => (offered.to_owned(), accepted.to_owned()),
+            _ => {
+                let offered =
+                    if let Ending::Tls(_, certificate) = ending { certificate } else { offered };
+                let required = settings.acceptable_certificate(reason, &tried);
+                (
+                    shortened(offered.to_owned()),
+                    required.map_or_else(|| accepted.to_owned(), shortened),
+                )
+            }
         };
 
         let (phase, connection) = (NegotiationPhase::Ike, names(tried));
@@ -253,6 +265,27 @@ impl HalfOpen {
             presented.explain(&mut row);
         }
         row
+    }
+
+    /// Returns the connection that an EAP login would probably have led to.
+    fn probable_connection<'a>(
+        &self,
+        settings: &'a Settings,
+        identity: Option<&Identity>,
+        ending: Ending<'_>,
+    ) -> Option<&'a Connection> {
+        let login = self.eap.as_ref()?;
+        let proof = match (&login.stage, ending) {
+            (Stage::Succeeded(success), _) => Some(success.proof),
+            (_, Ending::Tls(..) | Ending::Eap(Failure::Certificate(_))) => Some(Proof::Certificate),
+            (Stage::InProgress(talk), _) => match talk.progress() {
+                Progress::Tls => Some(Proof::Certificate),
+                _ => None,
+            },
+        };
+
+        let probable = identity.and_then(|it| settings.rules().guess_connection(it, proof, self));
+        probable.or_else(|| settings.connection(&login.connection))
     }
 
     fn presented_before_eap(&self) -> Option<PresentedIdentity> {
@@ -290,7 +323,7 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
         ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
         (Ending::Excluded(report), _) => (report.reason, "", ""),
-        (Ending::Eap(failure), _) => cause_of_failure(failure),
+        (Ending::Eap(failure) | Ending::Tls(failure, _), _) => cause_of_failure(failure),
         (Ending::Evicted, _) => (
             Refusal::HalfOpenEvicted,
             "",

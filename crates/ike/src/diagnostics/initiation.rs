@@ -32,8 +32,11 @@ impl Initiation {
         let connection = cx.settings.connection(&self.params.connection);
         let identity = response.and_then(|it| it.id_r().and_then(Identity::parse).ok());
 
-        let (answer, wanted) = match (response, &identity) {
-            (Some(response), Some(identity)) => {
+        let certificate = response
+            .and_then(|it| cx.settings.compare_certificate(reason, it, connection.as_slice()));
+        let (answer, wanted) = match (certificate, response, &identity) {
+            (Some((offered, accepted)), ..) => (offered, Some(format!("expects {accepted}"))),
+            (None, Some(response), Some(identity)) => {
                 let login = Method::used_in(response).describe(identity);
                 (login, connection.map(|it| unmet_condition(it, reason)))
             }

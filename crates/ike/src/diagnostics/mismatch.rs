@@ -173,7 +173,9 @@ impl HalfOpen {
         };
 
         let (meant, reason) = settings.probably_meant(peer.ip(), &identity, request, reason);
-        let (offered, mut accepted) = self.compare(reason, &identity, request, &meant);
+        let (offered, mut accepted) = settings
+            .compare_certificate(reason, request, &meant)
+            .unwrap_or_else(|| self.compare(reason, &identity, request, &meant));
         if reason != Refusal::UnknownIdentity
             && let Some(other) =
                 meant.first().filter(|it| !it.admits(&identity, settings.login_rules))

@@ -12,7 +12,7 @@ use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
-use crate::{EsnPolicy, IkeProposal, Refusal};
+use crate::{EsnPolicy, EspProposal, IkeProposal, Refusal};
 
 /// The maximum number of queued diagnostic events for the operator. The limit is large because all
 /// half-open IKE SAs can expire at once.
@@ -274,6 +274,35 @@ impl std::fmt::Display for crate::IkeSuite {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&format_proposal(&self.proposal(1, Vec::new())))
     }
+}
+
+impl IkeProposal {
+    /// Formats the proposal in configuration syntax, without its additional key exchanges.
+    #[must_use]
+    pub fn classic_keywords(&self) -> String {
+        format_classic(self.offer(1, Vec::new()).transforms)
+    }
+}
+
+impl EspProposal {
+    /// Formats the proposal in configuration syntax, without its additional key exchanges.
+    #[must_use]
+    pub fn classic_keywords(&self) -> String {
+        let suites = self.ciphers.iter().map(|cipher| ChildSuite::plain(*cipher, false));
+        format_classic(suites.flat_map(|it| it.offer(1, Vec::new(), &self.groups).transforms))
+    }
+}
+
+fn format_classic(transforms: impl IntoIterator<Item = Transform>) -> String {
+    let mut keywords = Vec::new();
+    for transform in transforms {
+        let keyword = format_transform(&transform);
+        let is_classic = ![TransformType::ESN, TransformType::ADDKE1].contains(&transform.kind);
+        if is_classic && !keywords.contains(&keyword) {
+            keywords.push(keyword);
+        }
+    }
+    keywords.join("-")
 }
 
 impl Refusal {

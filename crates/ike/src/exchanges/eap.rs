@@ -312,8 +312,8 @@ impl Responder {
             Reply::Request { packet, wait_ms } => {
                 self.answer_round(cx, path, header, &eap_chain(packet), wait_ms);
             }
-            Reply::Alert { packet, reason } => {
-                let ending = Ending::Eap(reason);
+            Reply::Alert { packet, reason, certificate } => {
+                let ending = Ending::Tls(reason, &certificate);
                 self.report_failed_login(cx.settings, cx.out, spi, Some(path.remote), ending);
                 self.answer_round(cx, path, header, &eap_chain(packet), 0);
             }

@@ -302,3 +302,35 @@ fn ike_auth_response_that_waits_for_an_inner_address_is_signed_only_once() {
     assert!(pair.client.established(), "{:?}", pair.gateway.poll_remark());
     assert!(pair.gateway.sas().any(|sa| sa.spi != holder && !sa.children.is_empty()));
 }
+
+#[test]
+fn certificate_refusal_has_the_issuers_and_the_dates_of_both_sides_in_both_roles() {
+    let period = "valid from 2026-12-21T13:35:59Z to 2126-11-27T13:35:59Z";
+    let issuer = r#"issued by "O=Example, CN=Another authority of tests" to client@example.org"#;
+
+    for (ca, unix_s, expected) in [
+        (CA, UNIX_S, r#"it trusts "O=Example, CN=Authority of tests""#),
+        (OTHER_CA, 5_000_000_000, "clock (2128-06-11T08:53:20Z)"),
+    ] {
+        let [mut responding, mut initiating] = [1, 2].map(|seed| {
+            let mut config = gateway();
+            config.connections[0].remote_auth = RemoteAuth::Certificate(trust(ca).unwrap());
+            let mut pair = Pair::new(config, with(certificates::UNTRUSTED_CLIENT), seed);
+            pair.gateway.set_clock(Nanos::ZERO, unix_s);
+            pair
+        });
+        assert!(!responding.connect());
+
+        initiating.gateway.initiate_connection(initiating.now, "road", CLIENT.into()).unwrap();
+        initiating.run_ms(1_000);
+        let outcome = initiating.gateway.poll_outcome();
+        let Some(Outcome::InitiationFailed { phase_1: Some(report), .. }) = outcome else {
+            panic!("{outcome:?}")
+        };
+
+        for row in [refusal(&mut responding), *report] {
+            assert!(row.offered.contains(period) && row.offered.contains(issuer), "{row:?}");
+            assert!(row.accepted.ends_with(expected), "{row:?}");
+        }
+    }
+}

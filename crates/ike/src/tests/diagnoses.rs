@@ -1,7 +1,10 @@
 //! Tests for the phase, the connection and the values in the reports of refusals.
 
 use holdfast_eap::Offer;
+use holdfast_eap::testing::Peer;
 
+use super::access::{gateway, log_in};
+use super::logins::device;
 use super::{CLIENT, client, config, psk, the_child};
 use crate::codec::{Chain, Header, Notify, NotifyType};
 use crate::exchanges::init::plain_message;
@@ -111,4 +114,17 @@ fn connection_that_is_disabled_at_any_step_of_its_initiation_gets_no_ike_sa() {
         assert!(pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).is_err());
     }
     panic!("the handshake does not end");
+}
+
+#[test]
+fn failed_eap_login_names_only_the_connection_that_the_user_would_get() {
+    for (connections, name, expected) in [
+        (["eap-tls", "eap", "eap alice"], r"OFFICE\Alice", "eap alice"),
+        (["eap-tls", "eap alice", "eap"], "alcie", "eap"),
+        (["radius", "eap-tls", "eap"], "alice", "eap"),
+        (["eap", "eap-tls", "radius"], "bob", "radius"),
+    ] {
+        let mut pair = log_in(gateway(&connections), device(Peer::new(name, &["wrong"; 3])));
+        assert_eq!(super::user_groups::refusal(&mut pair).connection, expected, "{name}");
+    }
 }

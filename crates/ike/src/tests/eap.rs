@@ -464,7 +464,7 @@ fn an_eap_tls_alert_is_reported_immediately_as_one_refusal() {
             let answer = match question.conversation {
                 None => {
                     let eap = vec![1, question.eap[1].wrapping_add(1), 0, 6, 13, 0];
-                    Answer::Alert { eap, fault }
+                    Answer::Alert { eap, fault, certificate: "an old certificate".to_owned() }
                 }
                 // The client answers the alert, which must not count as a second refusal.
                 Some(_) => Answer::TlsRejected(fault),
@@ -477,7 +477,8 @@ fn an_eap_tls_alert_is_reported_immediately_as_one_refusal() {
     assert_eq!(pair.gateway.counters().refused(Refusal::CertificateExpired), 1);
     let [(false, Remark::Refused(peer))] = &refused[..] else { panic!("{refused:?}") };
     assert_eq!(peer.reason, Refusal::CertificateExpired);
-    assert_eq!(peer.connection, "road, laptops");
+    assert_eq!((&*peer.connection, &*peer.offered), ("laptops", "an old certificate"));
+    assert!(peer.accepted.contains("clock (2026-12-23T"), "{peer:?}");
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Tests for disabled connections, and for disabled and expiring users.
 
+use holdfast_eap::Account;
 use holdfast_eap::testing::Peer;
 
 use super::access::{KINDS, connection_of, gateway, log_in, peer_for, verdict};
-use super::logins::{alice, device};
+use super::logins::{alice, bob, device};
 use super::the_ike_sa;
 use super::user_groups::refusal;
 use crate::testing::Pair;
 use crate::testing::certificates::UNIX_S;
-use crate::{IkeConfig, PreparedUsers, Refusal, Verdict};
+use crate::{AccessPolicy, IkeConfig, LoginRules, PreparedUsers, Refusal, Verdict};
 
 fn with_alice(disabled: bool, expires_in_s: Option<u64>) -> IkeConfig {
     let mut config = gateway(&["eap alice", "eap", "radius"]);
@@ -96,4 +97,35 @@ fn session_follows_an_expiry_that_is_set_moved_or_removed() {
         assert!(is_connected_at(&mut pair, 59), "{before:?}");
         assert_eq!(is_connected_at(&mut pair, 71), after.is_none(), "{before:?}");
     }
+}
+
+#[test]
+fn radius_user_with_the_name_of_a_suspended_local_user_is_disconnected_and_refused() {
+    let with_bob = |disabled, expires_unix_s| {
+        let mut config = gateway(&["radius"]);
+        let account = Account { disabled, expires_unix_s, ..Account::with_password("local") };
+        config.users.insert("Bob".to_owned(), account);
+        config
+    };
+
+    let mut pair = log_in(with_bob(false, None), device(bob()));
+    assert_eq!(verdict(&mut pair, &with_bob(true, None)), Verdict::Ends);
+
+    let mut pair = log_in(with_bob(true, None), device(bob()));
+    assert_eq!((connection_of(&pair), refusal(&mut pair).reason), (None, Refusal::UserDisabled));
+
+    let mut pair = log_in(with_bob(false, Some(UNIX_S + 60)), device(bob()));
+    assert!(is_connected_at(&mut pair, 59) && !is_connected_at(&mut pair, 71));
+}
+
+#[test]
+fn state_of_a_user_follows_the_account_and_the_clock() {
+    let states =
+        [(false, Some(1)), (false, Some(0)), (true, None)].map(|(disabled, expires_in_s)| {
+            let users = with_alice(disabled, expires_in_s).users;
+            AccessPolicy::new(Vec::new(), users, LoginRules::Current)
+                .at_time(UNIX_S)
+                .state_of_user("alice")
+        });
+    assert_eq!(states, ["enabled", "expired", "disabled"]);
 }

@@ -8,7 +8,7 @@ use holdfast_api::{BgpSession, RoutingStatus};
 use holdfast_cluster::level;
 use holdfast_cluster::limits::BGP_PATHS_MAX;
 use holdfast_packet::Nanos;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 impl Member {
     /// Returns the sessions whose ID is greater than `after`, in the order of their IDs.
@@ -34,23 +34,18 @@ impl Member {
         neighbour::ids(facts).filter(is_down).filter_map(move |id| self.bgp_view(now, id))
     }
 
-    /// Returns the connections whose BGP tunnels all lack a session, each with one session's ID. A
+    /// Returns the ID of one lost session if all live tunnels of a BGP connection lack theirs. A
     /// session whose routes are kept during a graceful restart still carries traffic.
-    pub(crate) fn connections_without_bgp(&self) -> BTreeMap<&str, u64> {
-        let facts = self.bgp_facts(Nanos::ZERO);
-        let (mut lacking, mut working) = (BTreeMap::new(), BTreeSet::new());
-        for id in neighbour::ids(facts) {
-            let Some(tunnel) = facts.routing.tunnel(TunnelId(id)) else { continue };
-            let session = facts.stored.session(id).filter(|_| tunnel.is_up() && tunnel.has_link());
+    pub(crate) fn lost_bgp_session(&self, connection: &str) -> Option<u64> {
+        let mut lost = None;
+        for (TunnelId(id), tunnel) in self.tables.routing.tunnels_of(connection) {
+            let session = self.state().bgp().session(id).filter(|_| tunnel.has_link());
             if session.is_some_and(|it| it.record.is_established || it.received_count() > 0) {
-                working.insert(&*tunnel.connection);
-            } else {
-                lacking.insert(&*tunnel.connection, id);
+                return None;
             }
+            lost = Some(id);
         }
-
-        lacking.retain(|name, _| !working.contains(name));
-        lacking
+        lost
     }
 
     /// Returns the totals of BGP, if it is configured.

@@ -4,7 +4,7 @@
 use crate::context::Outputs;
 use crate::event::MemberEvent;
 use crate::ike::Exchanges;
-use crate::limits;
+use crate::{Connection, limits};
 use holdfast_ike::{Ike, NegotiationPhase, Refusal, RefusedPeer, Remark};
 use holdfast_packet::Nanos;
 use std::cmp::Reverse;
@@ -201,6 +201,29 @@ impl RefusedPeers {
 }
 
 impl Exchanges {
+    /// Returns the latest refusal from `since` on for each of `connections`, which are sorted by name.
+    pub(crate) fn latest_refusals(
+        &self,
+        since: Nanos,
+        connections: &[&Connection],
+    ) -> BTreeMap<&str, &RefusedPeerReply> {
+        let mut latest = BTreeMap::new();
+        let Some((first, last)) = connections.first().zip(connections.last()) else {
+            return latest;
+        };
+        let wanted = first.name.as_str()..=last.name.as_str();
+
+        for row in self.refused_peers.rows.values().filter(|it| it.last >= since) {
+            for name in row.connection.split(", ").filter(|name| wanted.contains(name)) {
+                let known = latest.entry(name).or_insert(row);
+                if known.last < row.last {
+                    *known = row;
+                }
+            }
+        }
+        latest
+    }
+
     /// Adds a refusal to the table, and logs it within the rate limit.
     pub(crate) fn note_refused(&mut self, out: &mut Outputs, now: Nanos, refused: RefusedPeer) {
         if let Some(row) = self.refused_peers.add(now, refused) {

@@ -1,7 +1,8 @@
 //! Decides the state of each connection. The CLI, the HTTP API, the metrics, the alerts and the
 //! status page only show the result.
 //!
-//! A standby answers if it cannot ask the owner. It knows the SAs, but no attempts or refusals.
+//! A standby answers if it cannot ask the owner. It knows the SAs and the recorded failures, but no
+//! attempts.
 
 use crate::Connection;
 use crate::ike::refused_peers::RefusedPeerReply;
@@ -16,7 +17,6 @@ use holdfast_api::{
 };
 use holdfast_ike::Start;
 use holdfast_packet::Nanos;
-use std::collections::BTreeMap;
 
 impl Member {
     pub(super) fn list_connections(
@@ -30,30 +30,43 @@ impl Member {
             name => (Vec::from_iter(lookups.connection(name)), false),
         };
 
-        let refused = if self.cx.is_owner() { self.exchanges.refused_peers() } else { Vec::new() };
-        let mut latest = BTreeMap::new();
-        for refusal in &refused {
-            for name in refusal.connection.split(", ") {
-                latest.entry(name).or_insert(refusal);
+        let mut connections = self.observe_connections(now, &page);
+        for info in &mut connections {
+            if let Some(record) = self.current_record(now, info) {
+                info.since_unix_ms = record.since_unix_s.saturating_mul(1_000);
+                info.last_failure = record.last_failure;
+            }
+            // A peer can also delete its Child SAs.
+            if info.state() == ConnectionState::NoChildSa && info.last_failure.is_empty() {
+                info.last_failure = "phase 2: reason unknown".to_owned();
             }
         }
-        let has_bgp = page.iter().any(|it| it.bgp().is_some());
-        let without_bgp = if has_bgp { self.connections_without_bgp() } else { BTreeMap::new() };
 
-        let connections = page.iter().map(|connection| {
-            let name = connection.name.as_str();
-            let refusal = latest.get(name).copied();
-            self.connection_info(now, connection, refusal, without_bgp.get(name).copied())
-        });
         let next = page
             .last()
             .filter(|_| has_more)
             .map(|last| ConnectionListRequest { name: String::new(), after: last.name.clone() });
-        Ok(ConnectionList { connections: connections.collect(), next })
+        Ok(ConnectionList { connections, next })
+    }
+
+    /// Describes connections as this member sees them, without their replicated history.
+    pub(crate) fn observe_connections(
+        &self,
+        now: Nanos,
+        connections: &[&Connection],
+    ) -> Vec<ConnectionInfo> {
+        // The records are newer than the refusals of this member's earlier ownerships.
+        let owned_since = self.cx.ownership.since().filter(|_| self.cx.is_owner());
+        let refusals =
+            self.exchanges.latest_refusals(owned_since.unwrap_or(Nanos::MAX), connections);
+
+        let describe =
+            |it: &&Connection| self.connection_info(now, it, refusals.get(&*it.name).copied());
+        connections.iter().map(describe).collect()
     }
 
     /// Returns whether a member serves the SAs, and this member has counted their current records.
-    pub(super) fn knows_tunnels(&self, now: Nanos) -> bool {
+    pub(crate) fn knows_tunnels(&self, now: Nanos) -> bool {
         let is_served = match self.cx.replica.is_leader() {
             true => self.cx.is_active_owner(now),
             false => self.hears_owner(now),
@@ -104,18 +117,17 @@ impl Member {
         is_current.then(|| self.initiator.status_of(name))?
     }
 
-    /// Describes a connection. `lost_session` is set if none of its tunnels has a BGP session.
     fn connection_info(
         &self,
         now: Nanos,
         connection: &Connection,
         refusal: Option<&RefusedPeerReply>,
-        lost_session: Option<u64>,
     ) -> ConnectionInfo {
-        use ConnectionState::{BgpDown, Disabled, Idle, NoChildSa, Unknown, Unresponsive, Up};
+        use ConnectionState::{BgpDown, Disabled, Idle, Unknown, Unresponsive, Up};
 
         let tally = self.tables.census.of(&connection.name);
         let initiator = self.current_initiator(&connection.name);
+        let lost_session = connection.bgp().and_then(|_| self.lost_bgp_session(&connection.name));
         let state = match self.tunnel_state(now, connection, initiator.as_ref()) {
             Up if lost_session.is_some() => BgpDown,
             state => state,
@@ -125,7 +137,6 @@ impl Member {
             state: state.into(),
             up: state == Up,
             outage: !matches!(state, Up | Idle | Disabled | Unknown),
-            since_unix_ms: tally.since_unix_s.saturating_mul(1_000),
             peers: tally.peers,
             child_sas: tally.live_children + tally.unresponsive_children,
             bgp_down: state == BgpDown,
@@ -141,19 +152,11 @@ impl Member {
         }
 
         match (state, lost_session) {
-            (Unknown, _) => info.since_unix_ms = 0,
             (Unresponsive, _) => info.last_failure = "the peer does not answer".to_owned(),
-            // Refusals are not replicated, and a peer can also delete its Child SAs.
-            (NoChildSa, _) if info.last_failure.is_empty() => {
-                info.last_failure = "phase 2: reason unknown".to_owned();
-            }
             (BgpDown, Some(id)) => {
                 let reason = self.bgp_view(now, id).map(|(_, session)| session.reason);
                 let reason = reason.filter(|it| !it.is_empty());
                 info.last_failure = format!("BGP: {}", reason.as_deref().unwrap_or("no session"));
-
-                let since_s = self.state().bgp().session(id).map_or(0, |it| it.record.since_unix_s);
-                info.since_unix_ms = info.since_unix_ms.max(since_s.saturating_mul(1_000));
             }
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! Lists the connected peers, one page in a turn.
 //!
-//! Login times and bytes come from the replicated VPN sessions, so they outlast rekeys and
+//! The times and the bytes come from the replicated VPN sessions, so they outlast rekeys and
 //! failovers. The owner adds the bytes that its workers have counted since the sessions' last update.
 
 use crate::census::session_of;
@@ -120,8 +120,11 @@ impl Member {
 
             let (bytes_in, bytes_out) = self.sas.session_bytes(&self.cx, &session.usage);
             (peer.bytes_in, peer.bytes_out) = (Some(bytes_in), Some(bytes_out));
-            peer.last_packet_unix_ms =
-                self.sas.last_heard(session.usage.id).map(|it| self.unix_ms(it));
+            peer.last_packet_unix_ms = match session.usage.last_packet_s {
+                _ if bytes_in > session.usage.bytes_in => Some(self.unix_ms(now)),
+                0 => None,
+                unix_s => Some(unix_s.saturating_mul(1_000)),
+            };
         }
         Some(peer)
     }

@@ -80,6 +80,13 @@ impl Routing {
         self.tunnels.iter().filter(|(_, it)| it.is_up()).map(|(id, tunnel)| (*id, tunnel))
     }
 
+    /// Returns the tunnels of one connection that are up.
+    pub(crate) fn tunnels_of(&self, connection: &str) -> impl Iterator<Item = (TunnelId, &Tunnel)> {
+        let connection = ConnectionId::of(connection);
+        let own = (connection, TunnelId(0))..=(connection, TunnelId(u64::MAX));
+        self.by_connection.range(own).filter_map(|(_, id)| Some((*id, self.live_tunnel(*id)?)))
+    }
+
     pub(crate) fn tunnel(&self, id: TunnelId) -> Option<&Tunnel> {
         self.tunnels.get(&id)
     }
@@ -122,6 +129,7 @@ impl Routing {
         if self.tunnel_of(spi) != Some(id) {
             self.leave(spi);
             self.tunnel_of.insert(spi, id);
+            self.by_connection.insert((routed.id, id));
         }
 
         let tunnel = self.tunnels.entry(id).or_insert_with(|| Tunnel {
@@ -194,6 +202,7 @@ impl Routing {
             && tunnel.children.remove(&spi).is_some()
             && tunnel.children.is_empty()
         {
+            self.by_connection.remove(&(tunnel.connection_id, id));
             self.tunnels.remove(&id);
             self.on_up_or_down(id);
         }

@@ -54,6 +54,8 @@ pub enum Walk {
     Disconnects,
     /// The review of the connections that the gateway initiates.
     Initiator,
+    /// The recording of the connections' states and failures.
+    Connections,
 }
 
 impl Walk {
@@ -64,6 +66,7 @@ impl Walk {
             Self::Resumption => limits::RESUMED_PER_BATCH,
             Self::Renewals => limits::RENEWALS_PER_ROUND_MAX,
             Self::Adoption => limits::ADOPTED_PER_BATCH,
+            Self::Connections => limits::CONNECTIONS_PER_BATCH,
             Self::OldSas => limits::REKEYED_PER_ROUND,
             Self::Sweep | Self::Plans | Self::ShardCheck | Self::ExposedSas | Self::SaChanges => {
                 limits::SWEEP_STEPS

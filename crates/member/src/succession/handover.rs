@@ -19,6 +19,7 @@
 //!       |                                                 processes the buffered frames
 //!   Counting      relayed frames are counted; in a pair, <- keeps the only vote
 //!       |         this member may stop only afterwards
+//!       |         ---------- open flows --------------->
 //!   (done)        late frames are relayed for a few more seconds
 //! ```
 //!
@@ -118,6 +119,11 @@ impl Handover {
 }
 
 impl Succession {
+    /// Returns whether this member's workers were ordered to stop for a switchover.
+    pub(crate) fn has_suspended_workers(&self) -> bool {
+        self.handover.as_ref().is_some_and(|handover| handover.suspended.is_some())
+    }
+
     /// Aborts the switchover if the successor was removed from the cluster, because its answer
     /// would be ignored.
     fn check_successor_is_member(&self, cx: &Context) -> Result<(), Abort> {
@@ -421,7 +427,10 @@ impl Succession {
         handover.moved = Some(now);
         let punted = std::mem::take(&mut handover.punted);
         let missing = workers.collect();
-        let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
+        let until = now.plus_ms(match handover.suspended {
+            Some(_) => limits::FLOW_TRANSFER_AWAITED_MS,
+            None => limits::WORKER_QUERY_TIMEOUT_MS,
+        });
         handover.enter(Phase::Counting { owner, missing, frames: 0 }, until);
         for (side, frame) in punted {
             cx.out.command(0, WorkerCommand::Pass { side, frame });
@@ -584,7 +593,9 @@ impl Member {
                 self.abort_handover_on(now, step);
             }
             Some(Phase::Counting { missing, .. })
-                if missing.is_empty() && !self.cx.replica.is_vote_moving() =>
+                if missing.is_empty()
+                    && !self.cx.replica.is_vote_moving()
+                    && !self.targets.is_transferring_flows() =>
             {
                 self.succession.finish_handover(&mut self.cx);
             }

@@ -11,7 +11,8 @@
 //!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
 //!                              | ask placements | placements | settings order | settings answer
 //!                              | settings part | leaving | disconnect | disconnect answer
-//!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused }
+//!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused
+//!                              | silence }
 //! ```
 //!
 //! The message types after `answer` are sent only to members whose status messages carry a
@@ -112,6 +113,12 @@ pub(crate) enum MemberMessage {
     AskPlacements(ListRequest),
     /// One part of the owner's list of flow-to-target assignments.
     Placements(Part),
+    /// The owner's report of the targets that do not answer TCP handshakes.
+    Silence(wire::SilenceReport),
+    /// The new owner's request for the flows that were open at a switchover.
+    AskOpenFlows(wire::OpenFlowsRequest),
+    /// One part of the flows that were open at a switchover.
+    OpenFlows(wire::OpenFlowsPart),
     /// NAT mappings from the owner.
     NatMappings(NatMappings),
     /// A standby's confirmation that it has applied a batch of NAT mappings.
@@ -290,6 +297,7 @@ impl MemberMessage {
             | Self::SettingsPart { .. }
             | Self::SettingsAnswer { .. } => Lane::Append,
             Self::NatMappings(_) | Self::NatAck(_) => Lane::Append,
+            Self::AskOpenFlows(_) | Self::OpenFlows(_) => Lane::Append,
             Self::Revoke { .. } | Self::RevokeRefused { .. } => Lane::Append,
             _ => Lane::Heartbeat,
         }
@@ -306,6 +314,9 @@ impl MemberMessage {
             Self::Status(status, extension) => Body::Status(status.to_wire(extension)),
             Self::NatMappings(batch) => Body::NatMappings(batch.clone()),
             Self::NatAck(ack) => Body::NatAck(*ack),
+            Self::AskOpenFlows(request) => Body::AskOpenFlows(request.clone()),
+            Self::OpenFlows(part) => Body::OpenFlows(part.clone()),
+            Self::Silence(report) => Body::Silence(report.clone()),
             Self::Leaving => Body::Leaving(()),
             Self::Revoke { operator, revocation } => Body::Revoke(wire::Revoke {
                 operator: *operator,
@@ -392,6 +403,9 @@ impl MemberMessage {
             }
             Body::NatMappings(batch) => Self::NatMappings(batch),
             Body::NatAck(ack) => Self::NatAck(ack),
+            Body::AskOpenFlows(request) => Self::AskOpenFlows(request),
+            Body::OpenFlows(part) => Self::OpenFlows(part),
+            Body::Silence(report) => Self::Silence(report),
             Body::Leaving(()) => Self::Leaving,
             Body::Revoke(wire::Revoke { operator, content }) => {
                 Self::Revoke { operator, revocation: Revoked::decode(&*content).ok()? }

@@ -1,10 +1,12 @@
 //! The lists of flows, connections and peers.
 
+use super::settings::{change, configured, edit};
 use super::*;
 use holdfast_api::{
     ConnectionInfo, ConnectionState, FlowListRequest, PeerInfo, PeerListRequest, RequestKind,
     ResponseKind,
 };
+use holdfast_member::limits::CONNECTION_PASS_PAUSE_MS;
 use std::collections::BTreeSet;
 
 /// Returns every flow that the owner's paginated flow list has from the position `from` onward.
@@ -70,7 +72,7 @@ fn lists(world: &mut World, member: MemberId) -> (ConnectionInfo, Vec<PeerInfo>)
 }
 
 #[test]
-fn login_time_and_bytes_of_a_peer_survive_rekeys_a_failover_and_a_restart() {
+fn times_and_bytes_of_a_peer_survive_rekeys_a_failover_and_a_restart() {
     let mut world = connected(Setup { users: true, workers: 2, ..Setup::default() });
     let (first, now) = (owner(&world), world.now());
     world.peers_mut()[0].set_traffic(now, None);
@@ -94,18 +96,24 @@ fn login_time_and_bytes_of_a_peer_survive_rekeys_a_failover_and_a_restart() {
         world.run_for_ms(2_000);
         assert_unchanged(&mut world, first);
     }
-    let last_packet = lists(&mut world, first).1[0].last_packet_unix_ms;
+
+    // The first rekey of the Child SA has counted the packets. The next one finds none.
+    let last_packet = |world: &mut World, member| lists(world, member).1[0].last_packet_unix_ms;
+    let (heard, now) = (last_packet(&mut world, first), world.now());
+    assert!(heard >= peer.login_unix_ms, "{heard:?}");
+    world.peers_mut()[0].rekey(now);
     world.run_for_ms(1_000);
-    assert!(last_packet.is_some());
-    assert_eq!(lists(&mut world, first).1[0].last_packet_unix_ms, last_packet);
+    assert_eq!(last_packet(&mut world, first), heard);
 
     world.kill(first);
     run_until_replaced(&mut world, first);
     world.restart(first, true).unwrap();
     world.run_for_ms(2_000);
     let second = owner(&world);
-    assert_unchanged(&mut world, second);
-    assert_unchanged(&mut world, first);
+    for member in [second, first] {
+        assert_unchanged(&mut world, member);
+        assert_eq!(last_packet(&mut world, member), heard);
+    }
 
     let now = world.now();
     world.peers_mut()[0].delete_ike(now);
@@ -126,4 +134,44 @@ fn standby_of_a_pair_shows_no_connection_as_up_after_the_owner_has_failed() {
     world.kill(failing);
     world.run_for_ms(holdfast_member::limits::OWNER_SILENCE_MS + 100);
     assert_eq!(lists(&mut world, standby).0.state(), ConnectionState::Unknown);
+}
+
+#[test]
+fn failure_and_time_of_a_down_connection_survive_a_failover_and_refusals_cost_one_log_entry() {
+    let mut world = configured(Setup::default());
+    let (first, now) = (owner(&world), world.now());
+    let applied = |world: &World| world.node(first).unwrap().member().state().applied();
+    world.peers_mut()[0].set_traffic(now, None);
+    world.peers_mut()[0].delete_ike(now);
+    change(&mut world, first, edit("key.peers", Some("another key")));
+    world.run_for_ms(3 * CONNECTION_PASS_PAUSE_MS);
+
+    let before = applied(&world);
+    for _ in 0..20 {
+        let now = world.now();
+        world.peers_mut()[0].connect(now);
+        world.run_for_ms(CONNECTION_PASS_PAUSE_MS / 10);
+    }
+    assert_eq!(applied(&world), before + 1);
+
+    let (refused, _) = lists(&mut world, first);
+    assert_eq!(refused.last_failure, "phase 1: authentication failed");
+    assert!(refused.since_unix_ms > 0 && !refused.up, "{refused:?}");
+
+    world.peers_mut()[0].set_silent(true);
+    world.kill(first);
+    run_until_replaced(&mut world, first);
+    world.restart(first, true).unwrap();
+    world.run_for_ms(3 * CONNECTION_PASS_PAUSE_MS);
+    let second = owner(&world);
+    for member in [first, second] {
+        let expected = ConnectionInfo { last_refusal: String::new(), ..refused.clone() };
+        assert_eq!(lists(&mut world, member).0, expected);
+    }
+
+    change(&mut world, second, edit("connection.peers", None));
+    let is_forgotten = |world: &World| {
+        world.node(first).unwrap().member().state().connections().get("peers").is_none()
+    };
+    world.run_until(2 * CONNECTION_PASS_PAUSE_MS, is_forgotten).unwrap();
 }

@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use holdfast_eap::Proof;
+
 use super::evidence::{Authenticated, Evidence, Login};
 use super::review::AccessPolicy;
-use super::rules::Choice;
+use super::rules::{Choice, Rules};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
+use crate::sa::half_open::HalfOpen;
 use crate::{IkeSuite, address_after};
 
 /// The maximum number of attempts that are tried for one prospect.
@@ -221,5 +224,34 @@ impl Connection {
                 | (Evidence::Tls(_), RemoteAuth::EapTls(_))
                 | (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(_))
         )
+    }
+}
+
+impl<'a> Rules<'a> {
+    /// Returns the connection that a failed EAP login was probably meant for. The name is unproven,
+    /// so the result may only be reported. `proof` is the kind of credentials, if that is known.
+    pub(crate) fn guess_connection(
+        &self,
+        claimed: &Identity,
+        proof: Option<Proof>,
+        login: &HalfOpen,
+    ) -> Option<&'a Connection> {
+        let name = claimed.plain();
+        let local = self.user_names.find(self.users, &name).map(|(name, _)| Identity::named(name));
+        let server = Evidence::Server { name, is_name_proven: true, groups: Some(Vec::new()) };
+
+        let best = |identity: &Identity, evidence: &Evidence| {
+            let (at, applicant) = (Some(login.own), self.applicant([login.remote.ip(); 2]));
+            let accepts = self.accepts_evidence(identity, evidence, None, at);
+            let candidates = self.candidates(None, identity, Some(evidence), at);
+
+            let open = candidates.into_iter().map(|(_, it)| it).filter(|it| accepts(it));
+            open.min_by_key(|it| applicant.unmet(it, (identity, evidence)).is_some())
+        };
+        match (proof, local) {
+            (Some(Proof::Certificate), _) => best(claimed, &Evidence::Tls(None)),
+            (Some(Proof::Password) | None, Some(user)) => best(&user, &Evidence::Password),
+            _ => best(claimed, &server).or_else(|| best(claimed, &Evidence::Password)),
+        }
     }
 }

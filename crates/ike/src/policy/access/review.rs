@@ -209,7 +209,10 @@ impl Rules<'_> {
         };
         let Ok(choice) = self.choose(candidates, opens, suits);
         let chosen = match choice {
-            Choice::Connection(narrower, ()) => narrower,
+            Choice::Connection(narrower, ()) => match present {
+                Some((_, backup)) if backup.stands_in_for(narrower) => backup,
+                _ => narrower,
+            },
             Choice::Unsuitable => return None,
             Choice::None => present?.1,
         };

@@ -1,7 +1,7 @@
 //! Refuses and disconnects local users who are disabled or have expired.
 //!
-//! Such a user still counts as local and must prove the password first. The name therefore never
-//! reaches a RADIUS server, and an outsider learns nothing about the account.
+//! Such a user must prove the password first, so an outsider learns nothing about the account. The
+//! name is also refused if a RADIUS server vouches for it, as one does after an anonymous EAP identity.
 
 use std::net::SocketAddr;
 
@@ -9,14 +9,32 @@ use holdfast_eap::Account;
 
 use super::admission::Proven;
 use super::evidence::{Authenticated, Evidence};
+use super::next_login::Prospect;
+use super::review::AccessPolicy;
 use super::rules::Rules;
 use crate::diagnostics::refused::{RefusedPeer, shortened};
 use crate::{NegotiationPhase, Refusal};
 
+impl AccessPolicy {
+    /// Returns `enabled`, `disabled` or `expired`, as a login of this local user would find it.
+    #[must_use]
+    pub fn state_of_user(&self, name: &str) -> &'static str {
+        match self.rules().suspension(&Prospect::local_user(name).proof) {
+            None => "enabled",
+            Some(Refusal::UserExpired) => "expired",
+            Some(_) => "disabled",
+        }
+    }
+}
+
 impl<'a> Rules<'a> {
-    /// Returns the account of a peer that has proved a local user's password.
+    /// Returns the local account that has the name of a peer with a password or a RADIUS login.
     pub(super) fn account_of(&self, (identity, evidence): Proven<'_>) -> Option<&'a Account> {
-        let name = (*evidence == Evidence::Password).then(|| identity.plain())?;
+        let name = match evidence {
+            Evidence::Password => identity.plain(),
+            Evidence::Server { name, .. } => name.clone(),
+            Evidence::Key | Evidence::Certificate(_) | Evidence::Tls(_) => return None,
+        };
 
         // A session can outlive a respelling of its user's name.
         let respelled = || self.user_names.find(self.users, &name).map(|(_, account)| account);
@@ -45,7 +63,7 @@ impl<'a> Rules<'a> {
             connection: shortened(proof.connection.clone()),
             phase: NegotiationPhase::Ike,
             reason,
-            offered: "the correct password".to_owned(),
+            offered: "a valid login".to_owned(),
             accepted: reason.acceptable().to_owned(),
         }))
     }
