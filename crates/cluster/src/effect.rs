@@ -94,7 +94,7 @@ pub enum Effect {
         /// The last [`crate::BgpRecord::state`] in this log, which may be out of date.
         state: Vec<u8>,
     },
-    /// A peer's NAT ports changed. Read them from [`crate::State::nat`].
+    /// A holder's NAT ports changed, or sessions left the holder. Read the ports from [`crate::State::nat`].
     NatPortsChanged {
         /// The peer that has or had the ports.
         holder: u64,

@@ -100,6 +100,9 @@ pub const ADOPTED_MAX: usize = 4_096;
 /// The maximum number of configured IKE connections, enough for more than 10000 branch offices.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
+/// The maximum bytes of a connection's recorded failure.
+pub const CONNECTION_FAILURE_BYTES_MAX: usize = 160;
+
 /// The maximum number of local users: more than 50000 employees.
 pub const USERS_MAX: usize = 65_536;
 
@@ -251,11 +254,11 @@ pub const NAT_BLOCKS_MAX: u32 = 65_536;
 /// The maximum number of separate NAT port ranges of one peer. Its session records list them all.
 pub const NAT_RANGES_MAX: usize = 128;
 
-/// The maximum number of VPN sessions that share their NAT ports. A peer has several during a
-/// reauthentication and with backup tunnels, and each gets a record when the ports change.
+/// The maximum number of VPN sessions without a site that share their NAT ports. A peer has several
+/// during a reauthentication, and each gets a record when the ports change.
 pub const SESSIONS_PER_HOLDER_MAX: usize = 4;
 
-/// The maximum number of VPN sessions of one `site` that share their NAT ports.
+/// The maximum number of VPN sessions of one site that share their NAT ports.
 pub const SESSIONS_PER_SITE_MAX: usize = 32;
 
 /// The maximum number of BGP sessions: four tunnels for each of 1000 spokes.

@@ -10,9 +10,13 @@
 
 use crate::digest::{Digest, Mixer};
 use crate::record_map::RecordMap;
-use crate::{CodecError, Effect, Mutation, NatHolding, PortRange, Refusal, State, limits, mutated};
+use crate::sessions::HolderRule;
+use crate::{
+    CodecError, Effect, IkeSpi, Mutation, NatHolding, PortRange, Refusal, SessionChange,
+    SessionPeer, SessionStep, State, level, limits, mutated,
+};
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::ops::Range;
@@ -94,6 +98,8 @@ pub struct NatPorts {
     taken: BTreeMap<u32, BlockSet>,
     /// The number of blocks by user and address.
     shares: BTreeMap<(u64, u32), u32>,
+    /// The site and the holder of each holding that names a site.
+    by_site: BTreeSet<(u64, u64)>,
     blocks: u32,
 }
 
@@ -102,6 +108,31 @@ impl NatPorts {
     #[must_use]
     pub fn of(&self, holder: u64) -> Option<&NatHolding> {
         self.holdings.get(holder).map(|holding| &**holding)
+    }
+
+    /// Returns the port ranges of a holder that are not retired.
+    pub fn in_use(&self, holder: u64) -> impl Iterator<Item = PortRange> {
+        self.of(holder).into_iter().flat_map(NatHolding::in_use)
+    }
+
+    /// Returns whether a holder has ports that are not retired.
+    #[must_use]
+    pub fn has_ports(&self, holder: u64) -> bool {
+        self.in_use(holder).next().is_some()
+    }
+
+    /// Returns the holders whose last ended session belonged to `site`.
+    pub(crate) fn left_by(&self, site: u64) -> impl Iterator<Item = u64> {
+        self.by_site.range((site, 0)..=(site, u64::MAX)).map(|(_, holder)| *holder)
+    }
+
+    fn set_site(&mut self, holder: u64, site: u64) {
+        let Some(old) = self.of(holder).filter(|it| it.site != site).cloned() else { return };
+        self.index(&old, false);
+
+        let new = NatHolding { site, ..old };
+        self.index(&new, true);
+        self.holdings.insert(holder, Arc::new(new));
     }
 
     /// Returns the ports of the holders after `holder`, or of all holders for `None`.
@@ -165,6 +196,12 @@ impl NatPorts {
 
     /// Adds a holder's ports to the indexes, or removes them.
     fn index(&mut self, holding: &NatHolding, is_added: bool) {
+        if is_added && holding.site != 0 && !holding.ranges.is_empty() {
+            self.by_site.insert((holding.site, holding.holder));
+        } else {
+            self.by_site.remove(&(holding.site, holding.holder));
+        }
+
         let change = if is_added { u32::saturating_add } else { u32::saturating_sub };
         for range in &holding.ranges {
             self.blocks = change(self.blocks, range.blocks);
@@ -205,12 +242,73 @@ impl State {
     }
 
     /// Replaces the ports of a holder, and records the change in the session log.
-    pub(crate) fn set_nat_ports(&mut self, epoch: u64, unix_s: u64, new: &NatHolding) -> Effect {
-        if let Err(refusal) = self.nat.set(new) {
-            return Effect::Refused(refusal);
+    pub(crate) fn set_nat_ports(
+        &mut self,
+        epoch: u64,
+        unix_s: u64,
+        new: &NatHolding,
+    ) -> Vec<Effect> {
+        let holder = new.holder;
+        let site = self.nat.of(holder).map_or(0, |it| it.site);
+        if let Err(refusal) = self.nat.set(&NatHolding { site, ..new.clone() }) {
+            return vec![Effect::Refused(refusal)];
         }
         self.sessions.set_nat_ports(epoch, unix_s, new);
-        Effect::NatPortsChanged { holder: new.holder }
+
+        let mut effects = vec![Effect::NatPortsChanged { holder }];
+        let peer = self.sessions.of_holder(holder).next().map(|it| Arc::clone(&it.peer));
+        if let Some(peer) = peer {
+            effects.extend(self.unite_site(epoch, unix_s, &peer));
+        }
+        effects
+    }
+
+    /// Applies a change of a VPN session, and gives the session the ports of its site.
+    pub(crate) fn apply_session(
+        &mut self,
+        epoch: u64,
+        change: &SessionChange,
+        is_new: bool,
+    ) -> Vec<Effect> {
+        if matches!(change.step, Some(SessionStep::Ended(_))) {
+            self.leave_ports_to_site(IkeSpi(change.ike));
+        }
+
+        let rule = match self.membership.level() {
+            level::SERVERS.. => Some(HolderRule::BySite(&self.nat)),
+            level => (level >= level::NAT).then_some(HolderRule::Fixed(&self.nat)),
+        };
+        self.sessions.apply(epoch, change, is_new, rule);
+
+        match &change.step {
+            Some(SessionStep::Peer(peer)) => self.unite_site(epoch, change.unix_s, peer),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Ends the VPN session of a deleted IKE SA record, unless an IKE exchange has ended it.
+    pub(crate) fn abandon_session(&mut self, ike: IkeSpi) {
+        self.leave_ports_to_site(ike);
+        self.sessions.abandon(ike);
+    }
+
+    /// Lets the site's next session find the ports of a session that is about to end.
+    fn leave_ports_to_site(&mut self, ike: IkeSpi) {
+        if self.membership.level() >= level::SERVERS
+            && let Some(holder) = self.sessions.holder_of(ike)
+            && let Some(peer) = self.sessions.peer_of(ike)
+        {
+            self.nat.set_site(holder, peer.site);
+        }
+    }
+
+    fn unite_site(&mut self, epoch: u64, unix_s: u64, peer: &SessionPeer) -> Vec<Effect> {
+        if self.membership.level() < level::SERVERS {
+            return Vec::new();
+        }
+
+        let left = self.sessions.unite(epoch, unix_s, peer, &self.nat);
+        left.into_iter().map(|holder| Effect::NatPortsChanged { holder }).collect()
     }
 }
 
@@ -225,7 +323,7 @@ mod tests {
             blocks,
             is_retired: true,
         };
-        NatHolding { holder, user: 9, ranges: ranges.iter().map(range).collect() }
+        NatHolding { holder, user: 9, site: 5, ranges: ranges.iter().map(range).collect() }
     }
 
     #[test]

@@ -11,11 +11,15 @@
 //! repeat a record. Every member copies the records to its journal. They are part of the state, so
 //! that a member that catches up from a snapshot also gets those that it has missed.
 
+mod holders;
+
+pub(crate) use holders::HolderRule;
+
 use crate::digest::{Digest, Mixer, sha256_words};
 use crate::record_map::RecordMap;
 use crate::{
-    CodecError, IkeSpi, NatHolding, NatPorts, SessionChange, SessionPeer, SessionStep,
-    SessionTraffic, SessionUsage, limits, wire,
+    CodecError, IkeSpi, NatHolding, SessionChange, SessionPeer, SessionStep, SessionTraffic,
+    SessionUsage, limits, wire,
 };
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +39,8 @@ impl SessionPeer {
 }
 
 impl SessionUsage {
-    /// Returns the ID under which the peer holds NAT ports. A peer that logs in again with the same
-    /// identity and inner addresses has the same ID, so its flows survive a reauthentication.
+    /// Returns the ID under which the peer holds NAT ports. A site has the same ID in all its
+    /// sessions, so its flows survive a reauthentication and a move to a backup tunnel.
     #[must_use]
     pub const fn holder(&self) -> u64 {
         if self.peer_digest == 0 { self.id } else { self.peer_digest }
@@ -77,6 +81,7 @@ impl<K> Digest<K> for Session {
         let mixer = numbers.into_iter().fold(Mixer::new(usage.id), Mixer::word);
         // Without these fields, releases below level `NAT` compute the same digest.
         let mixer = if usage.peer_digest == 0 { mixer } else { mixer.word(usage.peer_digest) };
+        let mixer = if usage.last_packet_s == 0 { mixer } else { mixer.word(usage.last_packet_s) };
         let ports = usage.nat.iter().flat_map(|it| [it.address, it.first_block, it.blocks]);
         let mixer = ports.map(u64::from).fold(mixer, Mixer::word);
         let texts = [&peer.identity, &peer.connection, &peer.outer].into_iter();
@@ -151,6 +156,8 @@ pub struct Sessions {
     by_ike: BTreeMap<u64, u64>,
     /// The holder of NAT ports and the ID of each open VPN session.
     by_holder: BTreeSet<(u64, u64)>,
+    /// The site and the ID of each open VPN session that has a site.
+    by_site: BTreeSet<(u64, u64)>,
     /// The IDs of the ended VPN sessions that wait for their final byte counts.
     ended: BTreeSet<u64>,
     open_bytes: usize,
@@ -170,22 +177,22 @@ impl Sessions {
         self.by_ike.get(&ike.0).copied()
     }
 
-    /// Returns whether the VPN session with this ID exists and has not ended.
+    /// Returns the open VPN session that an IKE SA carries.
     #[must_use]
-    pub fn is_open(&self, id: u64) -> bool {
-        self.log.open.get(id).is_some() && !self.ended.contains(&id)
+    pub fn of_ike_sa(&self, ike: IkeSpi) -> Option<&Session> {
+        self.log.open.get(self.id_of(ike)?)
     }
 
     /// Returns the logged peer of the open VPN session that an IKE SA carries.
     #[must_use]
     pub fn peer_of(&self, ike: IkeSpi) -> Option<&SessionPeer> {
-        Some(&self.log.open.get(self.id_of(ike)?)?.peer)
+        Some(&self.of_ike_sa(ike)?.peer)
     }
 
     /// Returns the ID under which the peer of an IKE SA holds NAT ports.
     #[must_use]
     pub fn holder_of(&self, ike: IkeSpi) -> Option<u64> {
-        Some(self.log.open.get(self.id_of(ike)?)?.usage.holder())
+        Some(self.of_ike_sa(ike)?.usage.holder())
     }
 
     /// Returns the open VPN sessions of a holder of NAT ports.
@@ -207,22 +214,6 @@ impl Sessions {
         }
     }
 
-    /// Gives a new VPN session the NAT ports of the other or recent sessions of its peer or site.
-    fn inherit_ports(&self, usage: &mut SessionUsage, peer: &SessionPeer, nat: &NatPorts) {
-        let (digest, most) = match peer.site {
-            0 if peer.is_unproven || peer.is_truncated => return,
-            0 => (
-                sha256_words(&[peer.inner.join(",").as_bytes(), b" ", peer.identity.as_bytes()]),
-                limits::SESSIONS_PER_HOLDER_MAX,
-            ),
-            site => (site, limits::SESSIONS_PER_SITE_MAX),
-        };
-        if self.of_holder(digest).count() < most {
-            usage.peer_digest = digest;
-            usage.nat = nat.of(digest).into_iter().flat_map(NatHolding::in_use).collect();
-        }
-    }
-
     /// Returns the IDs of the ended VPN sessions that wait for their final byte counts.
     #[must_use]
     pub const fn ended(&self) -> &BTreeSet<u64> {
@@ -237,7 +228,7 @@ impl Sessions {
         epoch: u64,
         change: &SessionChange,
         is_new: bool,
-        nat: Option<&NatPorts>,
+        nat: Option<HolderRule<'_>>,
     ) {
         let SessionChange { ike, unix_s, .. } = *change;
         match &change.step {
@@ -258,7 +249,7 @@ impl Sessions {
         change: &SessionChange,
         peer: &SessionPeer,
         is_new: bool,
-        nat: Option<&NatPorts>,
+        nat: Option<HolderRule<'_>>,
     ) {
         let SessionChange { ike, unix_s, .. } = *change;
         let id = self.by_ike.get(&ike).copied().unwrap_or(ike);
@@ -276,6 +267,15 @@ impl Sessions {
         if is_known(&peer) {
             return;
         }
+
+        // Records do not show the site, so a change of the site alone needs no record.
+        if let (Some(known), Some(HolderRule::BySite(_))) = (known, nat)
+            && is_known(&SessionPeer { site: known.peer.site, ..peer.clone() })
+        {
+            let session = Session { peer: Arc::new(peer), ..known.clone() };
+            return self.insert_open(session);
+        }
+
         let mut usage = known.map(|known| known.usage.clone()).unwrap_or(SessionUsage {
             id,
             ike,
@@ -283,12 +283,13 @@ impl Sessions {
             epoch: if is_new { epoch } else { 0 },
             ..SessionUsage::default()
         });
-        if let Some(nat) = nat.filter(|_| known.is_none()) {
-            self.inherit_ports(&mut usage, &peer, nat);
-        }
         // The clocks of two active nodes may differ.
         usage.updated_s = usage.updated_s.max(unix_s);
-        let session = Session { peer: Arc::new(peer), usage, is_updated: known.is_some() };
+        let mut session = Session { peer: Arc::new(peer), usage, is_updated: known.is_some() };
+        if let Some(rule) = nat.filter(|_| known.is_none()) {
+            self.inherit_ports(&mut session, rule);
+        }
+
         self.append(epoch, session.clone());
         self.insert_open(session);
     }
@@ -301,10 +302,16 @@ impl Sessions {
     fn end(&mut self, ike: u64, reason: &str, unix_s: u64) {
         let Some(id) = self.by_ike.remove(&ike) else { return };
         self.ended.insert(id);
-        self.log.open.update(id, |Session { usage, .. }| {
+        self.log.open.update(id, |Session { usage, peer, .. }| {
             self.by_holder.remove(&(usage.holder(), id));
+            self.by_site.remove(&(peer.site, id));
             (usage.reason, usage.end_s) = (Some(reason.to_owned()), unix_s);
         });
+    }
+
+    /// Notes that a VPN session's peer has sent packets.
+    pub(crate) fn note_packets(&mut self, id: u64, unix_s: u64) {
+        self.log.open.update(id, |session| session.usage.last_packet_s = unix_s);
     }
 
     /// Adds traffic to a VPN session, and appends the session's end record if the count is final.
@@ -326,11 +333,17 @@ impl Sessions {
 
     fn insert_open(&mut self, session: Session) {
         let SessionUsage { id, ike, .. } = session.usage;
+        if let Some(old) = self.log.open.get(id) {
+            self.by_holder.remove(&(old.usage.holder(), id));
+            self.by_site.remove(&(old.peer.site, id));
+        }
+
         if session.usage.reason.is_some() {
             self.ended.insert(id);
         } else {
             self.by_ike.insert(ike, id);
             self.by_holder.insert((session.usage.holder(), id));
+            self.by_site.extend((session.peer.site != 0).then_some((session.peer.site, id)));
         }
         let bytes = self.open_bytes.saturating_add(session.bytes());
         let replaced = self.log.open.insert(id, session);

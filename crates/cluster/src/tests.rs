@@ -15,6 +15,7 @@ mod encryption;
 mod exposure;
 mod large_grants;
 mod marks;
+mod nat_holders;
 mod records;
 mod retired_keys;
 mod settle;

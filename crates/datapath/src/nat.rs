@@ -8,8 +8,8 @@
 //! | NAT delivery            | the peer       | a service, which is translated to its target   |
 //! | many-to-one `map_local` | an inside host | any host of the peer                           |
 //!
-//! Ports come only from blocks that the cluster has committed to a *holder*, which is one session of
-//! a peer. A packet belongs to the holder of the SA that carries its flow towards the peer.
+//! Ports come only from blocks that the cluster has committed to a *holder*, which is a peer or
+//! a site. A packet belongs to the holder of the SA that carries its flow towards the peer.
 //!
 //! The assignment of blocks is immutable and published with the other tables. The mappings in a
 //! block are atomics that all workers and the controller share: workers create and refresh them, and
@@ -21,6 +21,7 @@
 
 mod address;
 mod block;
+mod delivered;
 mod from_inside;
 mod from_peer;
 mod many_to_one;
@@ -34,6 +35,7 @@ mod table;
 mod tests;
 
 pub use block::{NAT_BLOCK_PORTS, NatBlock};
+pub use delivered::DeliveredFlow;
 pub(crate) use from_inside::{Replies, Reply};
 pub(crate) use from_peer::{Hidden, RequestId, Requests};
 pub(crate) use many_to_one::SharedFragment;

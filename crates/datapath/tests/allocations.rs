@@ -180,6 +180,7 @@ fn takeovers_allocate_and_free_nothing() {
         // The first takeover ends before its sweep.
         bench.order(WorkerCommand::Resume { term: 0, sas: Arc::default() });
         bench.order(WorkerCommand::StandBy);
+        bench.order(WorkerCommand::ForgetFlows);
         bench.order(WorkerCommand::Resume { term: 0, sas });
         bench.provide(n);
         memory.watch(|| bench.poll(n));
@@ -239,7 +240,13 @@ fn nat_mappings_and_waiting_for_ports_allocate_and_free_nothing() {
     for entry in tables.targets.by_id.values_mut() {
         entry.delivery = TargetDelivery::Nat { next_hop: target };
     }
-    let peer = NatPeer { holder: 1, address: Some(address), previous: None, source_nat: false };
+    let peer = NatPeer {
+        holder: 1,
+        address: Some(address),
+        previous: None,
+        source_nat: false,
+        is_site: false,
+    };
     tables.nat.set_peer(spi(SPI).into(), Some(peer));
     for n in 0..RARE_PATH_POLLS as u16 {
         // Each block arrives three packets late.

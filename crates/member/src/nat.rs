@@ -13,6 +13,7 @@ mod allocation;
 mod granting;
 pub(crate) mod replication;
 mod saving;
+pub(crate) mod sites;
 pub(crate) mod table;
 
 use crate::context::Context;
@@ -36,7 +37,7 @@ const STEP_MS: u64 = 10;
 const BUSY_STEP_MS: u64 = 1;
 
 /// The time in which all mappings are checked for their idle timeouts.
-const EXPIRY_PASS_MS: u64 = 5_000;
+pub(crate) const EXPIRY_PASS_MS: u64 = 5_000;
 
 /// The owner's NAT work, which ends with its ownership.
 #[derive(Debug)]

@@ -31,6 +31,7 @@ pub(crate) mod request;
 pub(crate) mod revived;
 mod rules;
 mod shards;
+mod shared_ports;
 pub(crate) mod withdrawals;
 
 use crate::config::MemberConfig;
@@ -352,6 +353,7 @@ impl Member {
             ReadingPurpose::Proposal(proposal) if proposal == self.settings.asked.1 => {
                 let check = outcome.and_then(|prepared| {
                     crate::crls::check_level(&prepared.shared.cas, self.cx.level())?;
+                    shared_ports::check_level(&prepared.shared.services, self.cx.level())?;
                     Ok(std::mem::take(&mut prepared.shard_check))
                 });
                 self.settings.judge(&mut self.cx, &mut self.succession, now, proposal, check);

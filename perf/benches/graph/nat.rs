@@ -46,7 +46,13 @@ fn table(load: &Load) -> NatTable {
     for sa in 0..load.sas {
         let (holder, address) =
             (sa.into(), Ipv4Addr::new(203, 0, 113, 128 + (sa % ADDRESSES) as u8));
-        let peer = NatPeer { holder, address: Some(address), previous: None, source_nat: true };
+        let peer = NatPeer {
+            holder,
+            address: Some(address),
+            previous: None,
+            source_nat: true,
+            is_site: false,
+        };
         nat.set_peer(load.parameters(sa).inbound_spi.into(), Some(peer));
         let first = FIRST_PORT + (sa / ADDRESSES) as u16 * PORTS_PER_PEER;
         for first_port in (first..first + PORTS_PER_PEER).step_by(NAT_BLOCK_PORTS.into()) {

@@ -149,7 +149,7 @@ impl Path {
                 let (holder, source_nat) = (sa.into(), self == Self::Default);
                 tables.nat.set_peer(
                     spi.into(),
-                    Some(NatPeer { holder, address, previous: None, source_nat }),
+                    Some(NatPeer { holder, address, previous: None, source_nat, is_site: false }),
                 );
                 let first_port = (1 + sa as u16) * NAT_BLOCK_PORTS;
                 tables.nat.add_block(NatBlock { address: NAT_ADDRESS, first_port }, holder);

@@ -7,7 +7,7 @@ pub struct Command {
     /// Always 1. A member rejects an entry with a higher version.
     #[prost(uint32, tag = "1")]
     pub version_major: u32,
-    #[prost(oneof = "command::Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240, 250, 260")]
+    #[prost(oneof = "command::Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240, 250, 260, 335")]
     pub body: ::core::option::Option<command::Body>,
 }
 /// Nested message and enum types in `Command`.
@@ -76,6 +76,9 @@ pub(crate) mod command {
         /// Level 26.
         #[prost(message, tag = "260")]
         Exempt(super::Exempt),
+        /// Level 33.
+        #[prost(message, tag = "335")]
+        RecordConnections(super::RecordConnections),
     }
 }
 /// The whole state after one log entry.
@@ -131,6 +134,9 @@ pub struct Snapshot {
     /// Present if the secrets are encrypted.
     #[prost(message, optional, tag = "250")]
     pub log_keys: ::core::option::Option<LogKeys>,
+    /// Level 33.
+    #[prost(message, repeated, tag = "335")]
+    pub connections: ::prost::alloc::vec::Vec<ConnectionRecord>,
 }
 /// The first connection of a target's agent, or the removal of the agent or the target.
 #[derive(Eq)]

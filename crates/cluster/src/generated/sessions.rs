@@ -24,7 +24,8 @@ pub struct SessionPeer {
     /// tunnel, which any user could have given.
     #[prost(bool, tag = "6")]
     pub is_unproven: bool,
-    /// The ID of the site whose NAT ports the peer shares, or 0. From feature level 24 on.
+    /// The ID of the site whose NAT ports the peer shares, or 0. From feature level 24 on for a named
+    /// site, and from level 33 on also for backup tunnels and for an identity with its networks.
     #[prost(fixed64, tag = "7")]
     pub site: u64,
     /// The authentication method, or empty if it is unknown. From feature level 25 on, like
@@ -32,7 +33,7 @@ pub struct SessionPeer {
     #[prost(string, tag = "260")]
     pub authentication: ::prost::alloc::string::String,
     /// Whether the peer's pre-shared key also admitted other identities. A session never loses this
-    /// mark. Unlike `is_unproven`, it does not affect NAT.
+    /// mark.
     #[prost(bool, tag = "261")]
     pub has_shared_key: bool,
 }
@@ -128,13 +129,16 @@ pub struct SessionUsage {
     /// than the session log. Only that node's byte counts are complete.
     #[prost(uint64, tag = "9")]
     pub epoch: u64,
-    /// A digest of the identity and the inner addresses at the start, under which the peer holds NAT
-    /// ports. If it is 0, the holder is `id`. Level 23.
+    /// The ID under which the peer holds NAT ports, which may come from another session of its site.
+    /// If it is 0, the holder is `id`. Level 23.
     #[prost(fixed64, tag = "10")]
     pub peer_digest: u64,
     /// The NAT ports that the peer has had since `updated_s`. Level 23.
     #[prost(message, repeated, tag = "11")]
     pub nat: ::prost::alloc::vec::Vec<PortRange>,
+    /// The time of the last count that added to `bytes_in`, or 0 if it is unknown. Level 33.
+    #[prost(uint64, tag = "15")]
+    pub last_packet_s: u64,
 }
 /// A record of the VPN session log, or a session without an end record if `number` is 0.
 #[derive(Eq)]
@@ -152,6 +156,38 @@ pub struct Session {
     pub epoch: u64,
     #[prost(uint64, tag = "5")]
     pub number: u64,
+}
+/// Updates the records of the connections whose state or last failure has changed.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordConnections {
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<ConnectionRecord>,
+    /// The names of the connections that are no longer configured.
+    #[prost(string, repeated, tag = "3")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The part of a connection's row in the connection list that a new owner could not derive.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConnectionRecord {
+    /// The connection's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The connection's state, as a `ConnectionState` of the API.
+    #[prost(int32, tag = "2")]
+    pub state: i32,
+    /// The state that the connection's SAs alone showed.
+    #[prost(int32, tag = "3")]
+    pub sa_state: i32,
+    /// The time at which the state began.
+    #[prost(uint64, tag = "4")]
+    pub since_unix_s: u64,
+    /// The phase and the reason of the last failure.
+    #[prost(string, tag = "5")]
+    pub last_failure: ::prost::alloc::string::String,
 }
 /// Replaces the NAT ports of some peers. An item with a port that another peer has is refused.
 #[derive(Eq)]
@@ -177,6 +213,10 @@ pub struct NatHolding {
     /// The ports, in the order in which they were granted.
     #[prost(message, repeated, tag = "3")]
     pub ranges: ::prost::alloc::vec::Vec<PortRange>,
+    /// The site of the holder's session that ended last, or 0. `SetNatPorts` does not change it.
+    /// Level 33.
+    #[prost(fixed64, tag = "4")]
+    pub site: u64,
 }
 /// Consecutive blocks of 64 ports of an IPv4 address. Block n begins at port 64 * n. A block covers
 /// TCP ports, UDP ports and ICMP IDs.

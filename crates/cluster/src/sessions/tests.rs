@@ -71,7 +71,7 @@ fn vpn_sessions_share_nat_ports_only_with_the_same_proven_identity_and_inner_add
     let mut sessions = Sessions::default();
     let mut holder = |ike, peer| {
         let change = SessionChange { ike, unix_s: 1, step: Some(SessionStep::Peer(peer)) };
-        sessions.apply(1, &change, true, Some(&NatPorts::default()));
+        sessions.apply(1, &change, true, Some(HolderRule::Fixed(&crate::NatPorts::default())));
         sessions.holder_of(IkeSpi(ike)).unwrap()
     };
     let alice = holder(1, peer("home"));

@@ -5,7 +5,7 @@ use crate::shared::{Document, text_of};
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::ServiceId;
-use holdfast_member::{Backend, ServiceConfig};
+use holdfast_member::{Backend, CheckTiming, HealthCheck, HttpCheck, ServiceConfig, ServicePolicy};
 
 const WEB2: &str = "[[target]]\nname = 'web2'\naddress = '192.0.2.12'\nweight = 7\n";
 
@@ -39,12 +39,50 @@ fn service_options_are_parsed_and_omitted_ones_are_inherited() {
         backends: vec![backend("web1", 3, true), backend("web2", 7, false)],
         check: None,
         affinity: Affinity::Identity,
+        policy: ServicePolicy::default(),
     };
     assert_eq!(config.services[0], expected);
     let rest = &config.services[1];
     assert_eq!(rest.addresses, config.addresses.services().collect::<Vec<_>>());
     assert_eq!((&rest.protocols[..], rest.affinity), (&[6, 17][..], Affinity::Peer));
     assert_eq!(rest.ports, [(53, 53), (8000, 8020)]);
+}
+
+#[test]
+fn check_options_are_parsed_alike_for_targets_and_services() {
+    let text = "check = 'https:443/up'\ncheck_host = 'a.example'\ncheck_status = '200 - 204, 401'\n\
+                check_text = 'ok'\ncheck_timeout_ms = 4000\ncheck_interval_ms = 500\n\
+                check_fall = 5\ncheck_rise = 1\n";
+    let kind = holdfast_member::Check::Http(HttpCheck {
+        uses_tls: true,
+        host: Some("a.example".into()),
+        statuses: vec![(200, 204), (401, 401)],
+        text: Some("ok".into()),
+        ..HttpCheck::new(443, "/up")
+    });
+    let timing = CheckTiming { timeout_ms: Some(4_000), interval_ms: 500, fall: 5, rise: 1 };
+    let expected = Some(HealthCheck { kind, timing });
+
+    // The checks across sections would ask for a source address.
+    let file = MEMBER.to_owned() + &with_site(&format!("{WEB2}{text}{}", service("web", text)));
+    let origin = Origin::new(Path::new("/"));
+    let config = sections::parse_with(&file, origin, |_, _, _| {}).unwrap().traffic.unwrap();
+    assert_eq!((&config.targets[1].check, &config.services[0].check), (&expected, &expected));
+}
+
+#[test]
+fn service_policy_is_parsed_and_cannot_need_more_targets_than_are_listed() {
+    let file = |options| with_site(&service("web", options));
+    let unset = ServicePolicy::default();
+    for (option, expected) in [
+        ("fail_open = false", ServicePolicy { fail_open: Some(false), ..unset }),
+        ("min_healthy = 1", ServicePolicy { min_healthy: Some(1), ..unset }),
+        ("reset_on_failure = true", ServicePolicy { reset_on_failure: true, ..unset }),
+        ("avoid_silent_targets = true", ServicePolicy { avoid_silent_targets: true, ..unset }),
+    ] {
+        assert_eq!(traffic(&file(option)).services[0].policy, expected);
+    }
+    assert_only_error(&file("min_healthy = 2"), "needs 2 healthy targets, but lists 1");
 }
 
 #[test]
@@ -188,4 +226,22 @@ fn service_with_backends_as_toml_subtables_is_replicated_with_one_line_per_optio
     assert_eq!(text_of(&document.settings()["service.web"]).lines().count(), 2);
     let config = document.config(document.settings()).unwrap();
     assert_eq!(config.expect_traffic().services[0].backends[0].weight, 3);
+}
+
+#[test]
+fn services_share_an_address_and_a_target_port_only_with_nat_delivery() {
+    let pair = |targets: &str, options: &str| {
+        with_site(&format!(
+            "{WEB2}delivery = 'nat'\n\
+             [[service]]\nname = 's'\ntargets = ['web2']\nports = [5000]\ntarget_port = 5432\n\
+             [[service]]\nname = 't'\ntargets = [{targets}]\n{options}\n"
+        ))
+    };
+
+    for options in ["ports = [5001]\ntarget_port = 5432", "ports = [5432]"] {
+        assert_eq!(errors(&pair("'web2'", options)), [""; 0]);
+        assert_only_error(&pair("'web1', 'web2'", options), "both use tcp port 5432");
+    }
+    assert_only_error(&pair("'web2'", "ports = ['5432-5433']"), "both use tcp port 5432");
+    assert_only_error(&pair("'web2'", "ports = [5000]\ntarget_port = 5432"), "both match");
 }

@@ -7,7 +7,7 @@ use crate::protocols::name_of;
 use crate::read::Problems;
 use crate::sections::Offsets;
 use holdfast_cluster::TargetId;
-use holdfast_member::{ServiceConfig, TargetConfig};
+use holdfast_member::{Delivery, ServiceConfig, TargetConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -42,7 +42,7 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
             problem("has a health check that this member cannot run".into(), remedy);
         }
     }
-    check_overlaps(&config.services, &places.services, problems);
+    check_overlaps(&config.services, &targets, &places.services, problems);
     check_ids(config, places, problems);
     let listed: BTreeSet<TargetId> =
         config.services.iter().flat_map(|it| &it.backends).map(|it| it.target).collect();
@@ -134,11 +134,30 @@ fn uses_of(index: usize, service: &ServiceConfig) -> Vec<PortUse> {
 }
 
 /// Reports services that match the same packets with the same precedence. A target port counts as a
-/// port of its service, because replies are translated back by their address and port alone.
-fn check_overlaps(services: &[ServiceConfig], places: &[usize], problems: &Problems<'_>) {
+/// port of its service, because replies are translated back by their address and port alone. Only
+/// services with NAT delivery can share it, because each of their flows has its own mapping.
+fn check_overlaps(
+    services: &[ServiceConfig],
+    targets: &BTreeMap<TargetId, &TargetConfig>,
+    places: &[usize],
+    problems: &Problems<'_>,
+) {
     let mut uses: Vec<PortUse> =
         services.iter().enumerate().flat_map(|(index, it)| uses_of(index, it)).collect();
     uses.sort_unstable();
+
+    let has_only_nat = |it: &PortUse| {
+        let backends = services.get(it.service).into_iter().flat_map(|it| &it.backends);
+        backends.filter_map(|it| targets.get(&it.target)).all(|it| it.delivery == Delivery::Nat)
+    };
+    let traffic = |it: &PortUse| (it.address, it.protocol, it.ports);
+    uses.dedup_by(|next, first| {
+        next.is_target_port
+            && traffic(next) == traffic(first)
+            && has_only_nat(next)
+            && has_only_nat(first)
+    });
+
     let class = |it: &PortUse| (it.address, it.protocol, it.ports.is_some());
     let last = |it: &PortUse| it.ports.map(|(_, last)| last);
     let mut reported = BTreeSet::new();
@@ -167,7 +186,12 @@ fn check_overlaps(services: &[ServiceConfig], places: &[usize], problems: &Probl
                          so their replies cannot be told apart",
                         next.address
                     );
-                    problems.add(*offset, what, "use another target_port or another address");
+                    let remedy = if before.ports == next.ports {
+                        "give all their targets delivery = \"nat\", or use another target_port or another address"
+                    } else {
+                        "use another target_port or another address"
+                    };
+                    problems.add(*offset, what, remedy);
                 } else {
                     let what = format!("{both} both match {traffic} at {}", next.address);
                     problems.add(

@@ -121,6 +121,19 @@ impl AddressServices {
         }
     }
 
+    /// Prepares the lists for lookups.
+    fn finish(&mut self) {
+        self.by_port.sort_unstable();
+        self.by_protocol.sort_unstable();
+        self.target_ports.sort_unstable();
+
+        // With NAT delivery, whose mappings translate the replies, a target port may also be another
+        // service's own port. Peers must then be able to use it.
+        self.target_ports.retain(|&(key, _)| {
+            self.by_port.binary_search_by_key(&(key, key), |it| (it.first, it.last)).is_err()
+        });
+    }
+
     #[inline]
     fn find(&self, protocol: u8, port: u16, is_icmp: bool) -> Option<usize> {
         let key = port_key(protocol, port);
@@ -188,9 +201,7 @@ impl ServiceMap {
             }
         }
         for services in map.v4.values_mut().chain(map.v6.values_mut()) {
-            services.by_port.sort_unstable();
-            services.by_protocol.sort_unstable();
-            services.target_ports.sort_unstable();
+            services.finish();
         }
         Self { definitions, ..map }
     }

@@ -3,10 +3,11 @@
 //! A reply finds its mapping directly by its port. A packet from the inner endpoint finds the port
 //! in a hash index, whose entries are only hints: each is verified against the mapping itself.
 
+use crate::control::mutation::{Mutation, mutated};
 use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, ones};
 use crate::nat::mapping::{Endpoint, Key, Others, Protocol, Purpose, State};
 use crate::nat::skipped::SkippedPorts;
-use crate::nat::table::NatUsage;
+use crate::nat::table::{HOST_PORTS_PER_FREE_PORT, NatUsage};
 use holdfast_packet::{PackedFlow, tcp};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -22,6 +23,9 @@ const HINTS: usize = 1 << 18;
 const PROBES_MAX: usize = 64;
 /// The maximum number of attempts to change a state that other threads change at the same time.
 const UPDATES_MAX: usize = 4;
+/// The number of counters for the hosts' mappings. Two hosts rarely share a counter, which matters
+/// only while their sites are almost out of ports.
+const HOST_COUNTERS: usize = 1 << 14;
 
 /// A block's holder and its mappings.
 type Assigned = (u64, Arc<Block>);
@@ -42,6 +46,8 @@ pub(super) struct Address {
     hints: Arc<[AtomicU32; HINTS + PROBES_MAX]>,
     blocks: Arc<[Option<Assigned>; BLOCKS]>,
     holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
+    /// The number of mappings for each hash of a holder, a protocol and an inner address.
+    hosts: Arc<[AtomicU32; HOST_COUNTERS]>,
     pub(super) skipped: Arc<SkippedPorts>,
     /// A bit for each block that has changes to replicate.
     pub(super) changed: Arc<[AtomicU64; BLOCKS / u64::BITS as usize]>,
@@ -52,15 +58,21 @@ const fn tag(hash: u64) -> u32 {
     (hash >> 48) as u32 | 1
 }
 
+/// Allocates an array that is too large for the stack.
+fn zeros<const LEN: usize>() -> Arc<[AtomicU32; LEN]> {
+    let words: Arc<[_]> = (0..LEN).map(|_| AtomicU32::new(0)).collect();
+    words.try_into().unwrap_or_else(|_| unreachable!())
+}
+
 impl Address {
     pub(super) fn new(address: Ipv4Addr, seed: u64, skipped: Arc<SkippedPorts>) -> Self {
-        let hints: Arc<[_]> = (0..HINTS + PROBES_MAX).map(|_| AtomicU32::new(0)).collect();
         Self {
             address,
             seed,
-            hints: hints.try_into().unwrap_or_else(|_| unreachable!()),
+            hints: zeros(),
             blocks: Arc::new([const { None }; BLOCKS]),
             holdings: Arc::default(),
+            hosts: zeros(),
             skipped,
             changed: Arc::default(),
         }
@@ -98,15 +110,47 @@ impl Address {
 
     pub(super) fn usage(&self, holder: u64) -> NatUsage {
         let Some(holding) = self.holdings.get(&holder) else { return NatUsage::default() };
+        let used = self.used(holder, holding).into_iter().max().unwrap_or(0);
+        NatUsage { ports: (holding.blocks.len() * PORTS) as u32, used }
+    }
+
+    /// Returns the number of a holder's mappings and skipped ports for each protocol.
+    fn used(&self, holder: u64, holding: &Holding) -> [u32; Protocol::ALL.len()] {
         let mut used = holding.occupancy.each_ref().map(|it| it.used.load(Relaxed));
         for (_, skipped) in self.skipped.0.iter().filter(|it| self.holder_of(*it.0) == Some(holder))
         {
             used.iter_mut().zip(skipped).for_each(|(used, bits)| *used += bits.count_ones());
         }
-        NatUsage {
-            ports: (holding.blocks.len() * PORTS) as u32,
-            used: used.into_iter().max().unwrap_or(0),
+        used
+    }
+
+    fn host_counter(&self, holder: u64, protocol: Protocol, state: State) -> &AtomicU32 {
+        let host = u64::from(state.inner().address().to_bits()) | (protocol as u64) << u32::BITS;
+        let hash = PackedFlow::from_words([host, holder]).quick_hash(self.seed);
+        &self.hosts[hash as usize % HOST_COUNTERS]
+    }
+
+    /// Returns whether the inner host of `key` may have another of its site's ports, and records a
+    /// refusal.
+    pub(super) fn admit_host(&self, key: &Key) -> bool {
+        let Some(holding) = self.holdings.get(&key.holder) else { return false };
+        let used = self.used(key.holder, holding)[key.protocol as usize];
+        let free = ((holding.blocks.len() * PORTS) as u32).saturating_sub(used);
+
+        let own = self.host_counter(key.holder, key.protocol, key.state).load(Relaxed).min(used);
+        if own < HOST_PORTS_PER_FREE_PORT * free || mutated(Mutation::RefusedMappingsKeepPorts) {
+            return true;
         }
+
+        let host = key.state.inner().address();
+        holding.occupancy[key.protocol as usize].refused_host.store(host.into(), Relaxed);
+        false
+    }
+
+    pub(super) fn take_refused_host(&self, holder: u64) -> Option<Ipv4Addr> {
+        let protocols = self.holdings.get(&holder)?.occupancy.iter();
+        let host = protocols.map(|it| it.refused_host.swap(0, Relaxed)).max()?;
+        (host != 0).then(|| host.into())
     }
 
     /// Returns a port if it is in an assigned block. It may be free.
@@ -168,7 +212,7 @@ impl Address {
     /// Creates a mapping in one of its holder's blocks. `random` selects the port (RFC 6056).
     pub(super) fn create(&self, key: &Key, target: Ipv4Addr, random: u32) -> Option<Mapped<'_>> {
         let Holding { blocks, occupancy } = &**self.holdings.get(&key.holder)?;
-        let Occupancy { used, search_from } = &occupancy[key.protocol as usize];
+        let Occupancy { used, search_from, .. } = &occupancy[key.protocol as usize];
         if used.load(Relaxed) as usize >= blocks.len() * PORTS {
             return None;
         }
@@ -180,7 +224,7 @@ impl Address {
             search_from.store(at, Relaxed);
             self.port(key.protocol, first | offset)
         })?;
-        new.fill(key.state, key.remote, target);
+        new.fill(key.state.created(key.protocol), key.remote, target);
         // If two workers map one endpoint at the same time, both use the first in the index.
         let first = self.find(key);
         if first.is_none_or(|first| first.port != new.port) {
@@ -302,7 +346,11 @@ impl<'a> Mapped<'a> {
         if state.is_shared()
             || self.change_others(|it| it.changed(remote, |state| state.after_reply(flags)))
         {
-            self.update(state, State::active);
+            let is_answer = flags & tcp::FLAG_RST == 0;
+            self.update(
+                state,
+                |it| if is_answer { it.established().active() } else { it.active() },
+            );
         }
     }
 
@@ -340,8 +388,10 @@ impl<'a> Mapped<'a> {
             {
                 return;
             }
-            if self.replace(state, after(state)) {
-                if after(state).idle() != state.idle() {
+
+            let new = after(state).settled();
+            if self.replace(state, new) {
+                if new.idle() != state.idle() {
                     self.mark_changed();
                 }
                 return;
@@ -378,6 +428,7 @@ impl<'a> Mapped<'a> {
     /// Writes a mapping into a port that this thread has taken.
     fn fill(self, state: State, remote: Endpoint, target: Ipv4Addr) {
         self.block.occupancy[self.protocol as usize].used.fetch_add(1, Relaxed);
+        self.address.host_counter(self.holder, self.protocol, state).fetch_add(1, Relaxed);
         self.ports().targets[self.offset()].store(target.into(), Relaxed);
         self.slot.remote.store(remote.0, Relaxed);
         self.slot.state.store(state.active().0, Release);
@@ -389,7 +440,7 @@ impl<'a> Mapped<'a> {
         self.clear();
         let bit = 1 << self.offset();
         if state != State::FREE && self.ports().taken.fetch_or(bit, Acquire) & bit == 0 {
-            self.fill(state, remote, target);
+            self.fill(state.settled(), remote, target);
         }
     }
 
@@ -406,14 +457,28 @@ impl<'a> Mapped<'a> {
         self.ports().taken.fetch_and(!(1 << self.offset()), Release);
         let occupancy = &self.block.occupancy[self.protocol as usize];
         occupancy.used.fetch_sub(1, Relaxed);
+        self.address.host_counter(self.holder, self.protocol, state).fetch_sub(1, Relaxed);
         // The oldest blocks are filled first, so that the newest can drain and be given back.
         occupancy.search_from.store(0, Relaxed);
     }
 
     fn timeout_s(self, state: State, is_scarce: bool) -> u32 {
-        let timeout = |state: State| state.timeout_s(self.protocol, self.remote(), is_scarce);
         let others = Others(self.others().map_or(0, |word| word.load(Relaxed)));
-        others.states().map(timeout).fold(timeout(state), u32::max)
+        state.timeout_s(others, self.protocol, self.remote(), is_scarce)
+    }
+
+    /// Returns whether the remote endpoint may still be serving the mapping's flow.
+    pub(super) fn is_open(self, now_s: u32) -> bool {
+        let state = self.state();
+        let active_at = self.ports().active_at[self.offset()].load(Relaxed);
+        let idle_s = if state == state.idle() { now_s.saturating_sub(active_at) } else { 0 };
+
+        state != State::FREE && (self.protocol != Protocol::Tcp || state.is_open(idle_s))
+    }
+
+    /// Returns whether the controller has found the mapping active after the time `since_s`.
+    pub(super) fn was_active_after(self, since_s: u32) -> bool {
+        self.ports().active_at[self.offset()].load(Relaxed) > since_s
     }
 
     /// Removes the mapping if it has timed out. A packet that passes meanwhile keeps it.

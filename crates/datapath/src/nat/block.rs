@@ -64,6 +64,8 @@ pub(super) struct Occupancy {
     pub(super) used: AtomicU32,
     /// The position among the holder's blocks at which the search for a free port starts.
     pub(super) search_from: AtomicUsize,
+    /// The address of the last host that got no port because it has too many, or zero.
+    pub(super) refused_host: AtomicU32,
 }
 
 /// The mappings of a block. A block that passes to another holder gets new memory, so a worker with

@@ -108,7 +108,7 @@ impl Requests<'_> {
 impl Tables {
     /// Returns the SA that carries the replies of a flow from a peer.
     #[inline(always)]
-    fn reply_sa(&self, connection: PackedFlow) -> Option<SaSlot> {
+    pub(super) fn reply_sa(&self, connection: PackedFlow) -> Option<SaSlot> {
         let replies = connection.key().reversed();
         let sa = if !self.versions.has_only_policies {
             self.policy(&Flow::V4(replies))

@@ -3,6 +3,7 @@
 //! A mapping follows three TCP connections from one source port. With more, only the idle timeout
 //! of an established connection ends it.
 
+use crate::control::mutation::{Mutation, mutated};
 use holdfast_packet::{PackedFlow, ipv4, tcp};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -19,8 +20,13 @@ const ESTABLISHED_IDLE_S: u32 = 7_440;
 const TRANSITORY_IDLE_S: u32 = 240;
 /// The time for which a closed TCP connection keeps its port: the TIME-WAIT of a Linux server.
 const CLOSED_IDLE_S: u32 = 60;
-/// The idle timeout of DNS queries and closed TCP connections whose holder is short of ports.
+/// The idle timeout of DNS queries, and of TCP connections that are closed or were never
+/// established, whose holder is short of ports.
 const SCARCE_IDLE_S: u32 = 3;
+/// The idle times after which a TCP connection no longer counts as open if it was never established,
+/// and if the remote endpoint has closed its side.
+const UNESTABLISHED_OPEN_S: u32 = 3;
+const HALF_CLOSED_OPEN_S: u32 = 120;
 
 /// A protocol that has its own space of ports. ICMP uses the echo identifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,6 +142,9 @@ impl State {
     /// A packet has passed since the controller last looked. Workers therefore store no time, and
     /// rarely write to a mapping that other cores read.
     const ACTIVE: u64 = 1 << 54;
+    /// No TCP connection of the mapping has ever been answered. Only a new mapping gets this flag, so
+    /// no forged segment can bring it back. Earlier releases never set it, and ignore it.
+    const UNESTABLISHED: u64 = 1 << 55;
 
     #[inline(always)]
     pub(super) const fn new(inner: Endpoint, purpose: Purpose) -> Self {
@@ -175,12 +184,36 @@ impl State {
         Self(self.active().0 | Self::SHARED)
     }
 
+    /// Returns the state in which a new mapping begins.
+    pub(super) const fn created(self, protocol: Protocol) -> Self {
+        if matches!(protocol, Protocol::Tcp) { Self(self.0 | Self::UNESTABLISHED) } else { self }
+    }
+
+    /// Makes an answer permanent. This is a step of its own, which only a change of state pays for.
+    pub(super) const fn settled(self) -> Self {
+        if self.has(Self::ANSWERED) { self.established() } else { self }
+    }
+
+    pub(super) const fn established(self) -> Self {
+        Self(self.0 & !Self::UNESTABLISHED)
+    }
+
     pub(super) const fn is_shared(self) -> bool {
         self.has(Self::SHARED)
     }
 
     pub(super) const fn is_closed(self) -> bool {
         self.has(Self::CLOSED)
+    }
+
+    /// Returns whether the remote endpoint may still have a TCP connection that was idle for `idle_s`.
+    pub(super) const fn is_open(self, idle_s: u32) -> bool {
+        match () {
+            () if self.is_closed() => false,
+            () if self.has(Self::UNESTABLISHED) => idle_s <= UNESTABLISHED_OPEN_S,
+            () if !self.has(Self::ANSWERED) => false,
+            () => !self.has(Self::REMOTE_FIN) || idle_s <= HALF_CLOSED_OPEN_S,
+        }
     }
 
     /// Returns the state after a packet from the inner endpoint, which has these TCP flags or none.
@@ -209,13 +242,27 @@ impl State {
         })
     }
 
-    /// Returns the idle timeout. `is_scarce` says whether the holder is short of ports.
-    pub(super) const fn timeout_s(
+    /// Returns the idle timeout of a mapping with the further TCP connections `others`. `is_scarce`
+    /// says whether the holder is short of ports.
+    pub(super) fn timeout_s(
         self,
+        others: Others,
         protocol: Protocol,
         remote: Endpoint,
         is_scarce: bool,
     ) -> u32 {
+        let timeout_s = |state: Self| state.flow_timeout_s(protocol, remote, is_scarce);
+        let longest_s = others.states().map(timeout_s).fold(timeout_s(self), u32::max);
+
+        // An owner with an earlier release records answers without clearing the flag.
+        let is_unestablished = self.has(Self::UNESTABLISHED) && longest_s < ESTABLISHED_IDLE_S;
+        if is_scarce && is_unestablished && !mutated(Mutation::RefusedMappingsKeepPorts) {
+            return SCARCE_IDLE_S;
+        }
+        longest_s
+    }
+
+    const fn flow_timeout_s(self, protocol: Protocol, remote: Endpoint, is_scarce: bool) -> u32 {
         match protocol {
             Protocol::Icmp => ICMP_IDLE_S,
             Protocol::Udp if remote.port() != DNS_PORT || self.is_shared() => UDP_IDLE_S,

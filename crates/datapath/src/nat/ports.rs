@@ -89,8 +89,9 @@ impl<P: Port> Nodes<P> {
                 let address = peer.address.ok_or(DropReason::NatPortsExhausted)?;
                 let random = siphash_2_4(tables.flow_seed, now.0, connection.words()) as u32;
                 let target = target.unwrap_or(Ipv4Addr::UNSPECIFIED);
-                let new =
-                    tables.nat.address(address).and_then(|it| it.create(&key, target, random));
+                let ports =
+                    tables.nat.address(address).filter(|it| !peer.is_site || it.admit_host(&key));
+                let new = ports.and_then(|it| it.create(&key, target, random));
                 let usage = tables.nat.usage(peer.holder, address);
                 if usage.is_half_used() {
                     self.ask_for_ports(context, peer.holder, address, usage.ports);

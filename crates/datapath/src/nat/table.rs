@@ -15,10 +15,14 @@ use std::sync::Arc;
 /// The smallest number of free ports with which a holder is not short of ports.
 const SPARE_PORTS_MIN: u32 = 32;
 
+/// The number of a site's ports that one host may have for each port that is still free. A host thus
+/// leaves an eighth of the ports that other hosts do not use.
+pub(super) const HOST_PORTS_PER_FREE_PORT: u32 = 7;
+
 /// The stateful translation of one Child SA's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NatPeer {
-    /// The peer's session, which holds the port blocks. It survives rekeys and is never reused.
+    /// The ID under which the peer or its site holds port blocks.
     pub holder: u64,
     /// The address of all new mappings for source NAT and NAT delivery (RFC 4787, REQ-2).
     pub address: Option<Ipv4Addr>,
@@ -26,6 +30,8 @@ pub struct NatPeer {
     pub previous: Option<Ipv4Addr>,
     /// Whether packets that are routed to the inside network get source NAT.
     pub source_nat: bool,
+    /// Whether several hosts use the holder's ports, so that no host may have them all.
+    pub is_site: bool,
 }
 
 /// The occupancy of one holder's blocks on one address.
@@ -43,6 +49,12 @@ impl NatUsage {
     #[must_use]
     pub const fn is_half_used(&self) -> bool {
         2 * self.used > self.ports || self.ports == 0
+    }
+
+    /// Counts the ports as used that would have to stay free if one host had all mappings.
+    #[must_use]
+    pub const fn with_reserve(self) -> Self {
+        Self { used: self.used + self.used / HOST_PORTS_PER_FREE_PORT, ..self }
     }
 
     /// Returns whether the holder is short of ports, so that unneeded mappings end early.
@@ -259,6 +271,12 @@ impl NatTable {
     #[must_use]
     pub fn usage(&self, holder: u64, address: Ipv4Addr) -> NatUsage {
         self.address(address).map(|it| it.usage(holder)).unwrap_or_default()
+    }
+
+    /// Returns a host that got no port of its site since the last call, because it has too many.
+    #[must_use]
+    pub fn take_refused_host(&self, holder: u64, address: Ipv4Addr) -> Option<Ipv4Addr> {
+        self.address(address)?.take_refused_host(holder)
     }
 
     /// Returns whether a block has no mapping.

@@ -22,7 +22,13 @@ fn close_route(bench: &mut Bench) {
 }
 
 fn use_for_nat(bench: &mut Bench) {
-    let peer = NatPeer { holder: 1, address: Some(SERVER), previous: None, source_nat: true };
+    let peer = NatPeer {
+        holder: 1,
+        address: Some(SERVER),
+        previous: None,
+        source_nat: true,
+        is_site: false,
+    };
     bench.tables.nat.set_peer(Spi::new(0x7000).unwrap().into(), Some(peer));
     bench.tables.nat.add_block(NatBlock { address: SERVER, first_port: 1_024 }, 1);
 }

@@ -145,7 +145,13 @@ fn hub_applies_mapped_prefixes_but_no_source_nat() {
             vec![PrefixMap { peer: range("192.168.0.0/24"), mapped: range(&mapped) }];
         sites.route(&mapped, &[(n, 0)]);
     }
-    let peer = NatPeer { holder: 1, address: Some(INSIDE), previous: None, source_nat: true };
+    let peer = NatPeer {
+        holder: 1,
+        address: Some(INSIDE),
+        previous: None,
+        source_nat: true,
+        is_site: false,
+    };
     sites.tables.nat.set_peer(sites.tunnels[0].sa.inbound_spi.into(), Some(peer));
     sites.tables.nat.add_block(NatBlock { address: INSIDE, first_port: 1_024 }, 1);
     sites.configure();
@@ -163,7 +169,13 @@ fn source_nat_does_not_lead_into_another_tunnel_through_the_inside_router() {
         branch.options.learns_routes = learns_routes;
         let mut sites = Sites::new(1, [branch, Tunnel::policy(1, "10.9.0.1/32")]);
         sites.route("10.1.0.0/24", &[(0, 0)]);
-        let peer = NatPeer { holder: 1, address: Some(INSIDE), previous: None, source_nat: true };
+        let peer = NatPeer {
+            holder: 1,
+            address: Some(INSIDE),
+            previous: None,
+            source_nat: true,
+            is_site: false,
+        };
         sites.tables.nat.set_peer(sites.tunnels[1].sa.inbound_spi.into(), Some(peer));
         sites.tables.nat.add_block(NatBlock { address: INSIDE, first_port: 1_024 }, 1);
         // The second packet to the branch finds a mapping for its source. `SECOND` has no route.

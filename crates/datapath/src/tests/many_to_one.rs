@@ -48,7 +48,13 @@ fn partners(allow: Option<&[AccessRule]>) -> (Bench, Peer) {
             spi.into(),
             Some(SaException { connection: ConnectionId::of("test"), mapping }),
         );
-        let peer = NatPeer { holder: n.into(), address: None, previous: None, source_nat: false };
+        let peer = NatPeer {
+            holder: n.into(),
+            address: None,
+            previous: None,
+            source_nat: false,
+            is_site: false,
+        };
         bench.tables.nat.set_peer(spi.into(), Some(peer));
         Peer::new(&sa)
     });

@@ -119,3 +119,45 @@ fn nat_delivery_resolves_the_router_to_a_target() {
         matches!(bench.other_events()[..], [WorkerEvent::Resolve { address, .. }] if address == ROUTER)
     );
 }
+
+#[test]
+fn services_with_one_target_port_get_their_own_replies_from_one_client_port_across_a_failover() {
+    let target = (target_address(1), 5_432);
+    let ports = [5_000, 5_001, target.1];
+    let [mut owner, mut standby] = [(); 2].map(|()| {
+        let mut bench = Bench::with_source_nat();
+        let definitions = ports.map(|port| ServiceDefinition {
+            target_port: (port != target.1).then_some(target.1),
+            ..service(port, &[1])
+        });
+        configure(&mut bench, definitions.into(), &[]);
+        deliver_by_nat(&mut bench);
+        bench
+    });
+
+    let flows = ports.map(|it| ((COMMON, it), owner.map(tcp(ALICE, (COMMON, it), FLAG_SYN))));
+    replicate(&owner.tables.nat, &standby.tables.nat);
+
+    let data = |from, to| tcp(from, to, FLAG_ACK);
+    for bench in [&mut owner, &mut standby] {
+        for (service, seen) in flows.repeat(2) {
+            assert_eq!(bench.download(&[data(target, seen)]), only(&data(service, ALICE)));
+            assert_eq!(bench.upload(&[data(ALICE, service)]), only(&data(seen, target)));
+            assert_eq!(
+                bench.download(&[error(ROUTER, &data(seen, target))]),
+                only(&error(COMMON, &data(ALICE, service)))
+            );
+        }
+    }
+}
+
+#[test]
+fn handshake_with_nat_delivery_is_sampled_under_the_services_port() {
+    let (mut bench, target) = (Bench::with_source_nat(), (target_address(1), 8_080));
+    let definition = ServiceDefinition { target_port: Some(target.1), ..service(80, &[1]) };
+    configure(&mut bench, vec![definition], &[1]);
+    deliver_by_nat(&mut bench);
+    let seen = bench.map(tcp(ALICE, SERVICE, FLAG_SYN));
+    bench.download(&[tcp(target, seen, FLAG_SYN | FLAG_ACK)]);
+    assert_eq!(bench.handshakes(), [(80, 1, Some(crate::HandshakeAnswer::Accepted))]);
+}

@@ -175,7 +175,8 @@ fn with_many_to_one(host: Ipv4Addr, partner: Ipv4Addr) -> Bench {
     let mapping = Some(Mapping { maps: [PrefixMap { peer, mapped }].into(), local, selectors });
     let exception = SaException { connection: ConnectionId::of("test"), mapping };
     bench.tables.access.set_exception(slot, Some(exception));
-    let peer = NatPeer { holder: 0, address: None, previous: None, source_nat: false };
+    let peer =
+        NatPeer { holder: 0, address: None, previous: None, source_nat: false, is_site: false };
     bench.tables.nat.set_peer(slot, Some(peer));
     bench.grant(NatBlock { address, first_port: 2_048 }, 0);
     bench

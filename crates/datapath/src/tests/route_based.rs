@@ -184,7 +184,13 @@ fn routes_work_with_mapped_prefixes_and_access_rules() {
 fn source_nat_follows_the_route_but_does_not_reach_a_bgp_neighbour() {
     let (mut sites, router) = (two_sites(1), end("192.0.2.1:179"));
     for spi in [0, 1].map(|n| sites.tunnels[n].sa.inbound_spi) {
-        let peer = NatPeer { holder: 1, address: Some(INSIDE), previous: None, source_nat: true };
+        let peer = NatPeer {
+            holder: 1,
+            address: Some(INSIDE),
+            previous: None,
+            source_nat: true,
+            is_site: false,
+        };
         sites.tables.nat.set_peer(spi.into(), Some(peer));
     }
     sites.tables.nat.add_block(NatBlock { address: INSIDE, first_port: 1_024 }, 1);

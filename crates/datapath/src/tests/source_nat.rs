@@ -102,7 +102,7 @@ pub(super) const fn block(n: u16) -> NatBlock {
 }
 
 const fn peer(holder: u64) -> NatPeer {
-    NatPeer { holder, address: Some(INSIDE), previous: None, source_nat: true }
+    NatPeer { holder, address: Some(INSIDE), previous: None, source_nat: true, is_site: false }
 }
 
 impl Bench {
@@ -444,11 +444,75 @@ fn peer_that_is_short_of_nat_ports_gets_those_of_closed_connections_back_early()
     let segments =
         |count, flags| Vec::from_iter((0..count).map(|port| tcp((CLIENT, port), SERVER, flags)));
     assert!(bench.upload(&segments(1, RST)).is_empty(), "a reset creates no mapping");
-    bench.upload(&segments(64, SYN));
+    for syn in bench.upload(&segments(64, SYN)) {
+        bench.download(&[tcp(SERVER, source(&syn), SYN | ACK)]);
+    }
     bench.upload(&segments(60, RST));
     bench.expire_at(0);
     bench.expire_at(4);
     assert_eq!(bench.tables.nat.usage(0, INSIDE).used, 4);
+}
+
+#[test]
+fn scarce_nat_ports_leave_unestablished_mappings_which_no_forgery_can_imitate_after_a_failover() {
+    let (up, down) = (|flags| (true, SERVER, flags), |flags| (false, SERVER, flags));
+    let (to_other, from_other) = ((true, OTHER_HOST, SYN), |flags| (false, OTHER_HOST, flags));
+    let cases = [
+        (vec![], false),
+        (vec![down(RST | ACK), up(SYN), down(RST | ACK)], false),
+        (vec![to_other, from_other(RST | ACK)], false),
+        (vec![from_other(ACK)], false),
+        (vec![down(SYN | ACK), down(RST)], true),
+        (vec![down(SYN | ACK), down(RST), up(SYN), down(RST)], true),
+        (vec![down(SYN | ACK), up(RST), up(SYN)], true),
+        (vec![to_other, from_other(SYN | ACK), from_other(RST)], true),
+    ];
+
+    let (mut owner, mut standby) = (Bench::with_source_nat(), Bench::with_source_nat());
+    for (packets, is_kept) in cases {
+        let seen = owner.map(tcp(ALICE, SERVER, SYN));
+        owner.upload(&Vec::from_iter((0..60).map(|port| tcp((CLIENT, port), SERVER, SYN))));
+        for &(is_up, remote, flags) in &packets {
+            replicate(&owner.tables.nat, &standby.tables.nat);
+            std::mem::swap(&mut owner, &mut standby);
+            match is_up {
+                true => owner.upload(&[tcp(ALICE, remote, flags)]),
+                false => owner.download(&[tcp(remote, seen, flags)]),
+            };
+        }
+        replicate(&owner.tables.nat, &standby.tables.nat);
+
+        for member in [&owner, &standby] {
+            [0, 4].into_iter().for_each(|second| member.expire_at(second));
+            assert_eq!(member.tables.nat.usage(0, INSIDE).used, u32::from(is_kept), "{packets:?}");
+            member.tables.nat.clear(block(0));
+        }
+        replicate(&standby.tables.nat, &owner.tables.nat);
+    }
+}
+
+#[test]
+fn one_host_leaves_nat_ports_for_the_rest_of_its_site_also_after_a_failover() {
+    let [mut owner, mut standby] = [(); 2].map(|()| {
+        let mut bench = Bench::with_source_nat();
+        bench.tables.nat.set_peer(bench.spi().into(), Some(NatPeer { is_site: true, ..peer(0) }));
+        bench.publish();
+        bench
+    });
+    let flows = |host, count| Vec::from_iter((0..count).map(|port| udp((host, port), SERVER)));
+    let neighbour = Ipv4Addr::new(10, 77, 0, 11);
+
+    assert_eq!(owner.upload(&flows(CLIENT, 64)).len(), 56);
+    replicate(&owner.tables.nat, &standby.tables.nat);
+    assert!(standby.upload(&[udp(ALICE, SERVER)]).is_empty());
+    assert_eq!(standby.tables.nat.take_refused_host(0, INSIDE), Some(CLIENT));
+    assert_eq!(standby.upload(&flows(neighbour, 7)).len(), 7);
+    assert_eq!(standby.upload(&[tcp(ALICE, SERVER, SYN)]).len(), 1);
+
+    // Expired mappings no longer count against their host.
+    [0, 301].into_iter().for_each(|second| standby.expire_at(second));
+    assert_eq!(standby.upload(&flows(neighbour, 56)).len(), 56);
+    assert_eq!(standby.upload(&flows(CLIENT, 4)).len(), 4);
 }
 
 #[test]

@@ -243,13 +243,14 @@ impl Granting {
         keeper: &NatKeeper,
         now: Nanos,
     ) -> Option<NatHolding> {
-        let NatHolding { holder, user, .. } = *holding;
+        let holder = holding.holder;
         let changed = self.changed.get(&holder).copied().unwrap_or(self.since);
         let is_quiet = now.ms_since(changed) >= small(QUIET_MS, SMALL_QUIET_MS);
         let tunnels = || keeper.tunnels_of(holder, state);
         if tunnels().next().is_none() {
-            return is_quiet.then(|| NatHolding { holder, user, ranges: Vec::new() });
+            return is_quiet.then(|| NatHolding { ranges: Vec::new(), ..*holding });
         }
+        let is_redundant = is_redundant(holder, state, keeper);
         let mut blocks = split(&holding.ranges);
         blocks.retain(|block| !(block.is_retired && is_quiet));
         for bits in holding.in_use().map(|range| range.address).collect::<BTreeSet<_>>() {
@@ -262,7 +263,7 @@ impl Granting {
             let is_served = is_current
                 || tunnels().filter_map(|(_, it)| it).any(|it| keeper.may_keep(it, address));
             let free = usable.without(&state.nat().taken(address)).count();
-            let usage = keeper.table().usage(holder, address);
+            let usage = keeper.usage(holder, address);
             // A peer keeps room to grow. An idle peer gives up its last block if others need it.
             let keeps_room =
                 is_current && (usage.used > 0 || free > usable.count() / RESERVE_ONE_IN);
@@ -275,7 +276,8 @@ impl Granting {
             let mut surplus = usage.ports.saturating_sub(needed) / u32::from(NAT_BLOCK_PORTS);
             for it in blocks.iter_mut().rev().filter(|it| it.address == bits && !it.is_retired) {
                 let is_idle = || keeper.table().is_idle(block(address, it.first_block));
-                if !is_served
+                if is_redundant
+                    || !is_served
                     || !usable.contains(it.first_block)
                     || is_quiet && surplus > 0 && is_idle()
                 {
@@ -285,11 +287,8 @@ impl Granting {
             }
         }
         let ranges = join(blocks);
-        (ranges != holding.ranges && ranges.len() <= NAT_RANGES_MAX).then_some(NatHolding {
-            holder,
-            user,
-            ranges,
-        })
+        (ranges != holding.ranges && ranges.len() <= NAT_RANGES_MAX)
+            .then_some(NatHolding { ranges, ..*holding })
     }
 
     pub(super) fn problem(&self, now: Nanos) -> Option<Problem> {
@@ -305,6 +304,20 @@ impl Granting {
         let refused = self.refused[lack as usize].as_ref();
         refused.filter(|it| now.ms_since(it.at) < LACK_MS).map(|it| it.event.to_string())
     }
+}
+
+/// Returns whether a holder should give up its ports, so that its sessions join another holder of
+/// their site. Of two holders without mappings, only one does so.
+fn is_redundant(holder: u64, state: &State, keeper: &NatKeeper) -> bool {
+    let (sessions, nat) = (state.sessions(), state.nat());
+    let Some(session) = sessions.of_holder(holder).next() else { return false };
+    let is_preferred = |other: u64| {
+        other != holder && nat.has_ports(other) && (other < holder || keeper.has_mappings(other))
+    };
+
+    state.membership().level() >= level::SERVERS
+        && !keeper.has_mappings(holder)
+        && sessions.site_holders(&session.peer, nat).into_iter().any(is_preferred)
 }
 
 /// Returns a holder's ports with more blocks, or the reason why its new flows are dropped. Returns
@@ -335,7 +348,8 @@ fn grow(
             .max_by_key(free)
             .filter(|it| is_needed || free(it) >= SPARE_BLOCKS)
     })?;
-    let usage = keeper.table().usage(holder, address);
+    let usage = keeper.usage(holder, address);
+    let refused_host = keeper.table().take_refused_host(holder, address);
     let is_scarce = allocator.free(address, keeper.usable(address)).count() < PLENTY_BLOCKS;
     let is_low = if is_scarce {
         usage.used + SCARCE_SPARE_PORTS > usage.ports
@@ -370,16 +384,25 @@ fn grow(
             })),
             Err(_) if asked.is_none() || usage.used < usage.ports => return None,
             Err(lack) => {
+                // With ports left, only the flows of a refused host are dropped.
+                let has_ports_left = keeper.table().usage(holder, address).used < usage.ports;
+                let host = if has_ports_left { Some(refused_host?) } else { None };
+
                 let (identity, ports) = (session.peer.identity.clone(), usage.ports);
                 let is_address_full = lack == Lack::Address;
-                let event =
-                    MemberEvent::NatPortsExhausted { address, identity, ports, is_address_full };
+                let event = MemberEvent::NatPortsExhausted {
+                    address,
+                    identity,
+                    ports,
+                    is_address_full,
+                    host,
+                };
                 return Some(Err((lack, event)));
             }
         }
     }
     let ranges = join(blocks);
-    (ranges.len() <= NAT_RANGES_MAX).then_some(Ok(NatHolding { holder, user, ranges }))
+    (ranges.len() <= NAT_RANGES_MAX).then_some(Ok(NatHolding { holder, user, ranges, site: 0 }))
 }
 
 /// Returns one range for each block.

@@ -1,5 +1,6 @@
 //! Keeps the workers' NAT table in line with the configuration and the replicated state.
 
+use super::sites::has_several_hosts;
 use crate::Connection;
 use crate::config::{Delivery, MemberConfig};
 use crate::context::Context;
@@ -11,7 +12,7 @@ use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
-use holdfast_datapath::{NatBlock, NatPeer, NatTable, SkippedPorts};
+use holdfast_datapath::{NatBlock, NatPeer, NatTable, NatUsage, SkippedPorts};
 use holdfast_ipsec::{SaSlot, Spi};
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -187,7 +188,7 @@ impl NatKeeper {
             && let Some(holder) = self.unreviewed.pop_front()
         {
             // The first block of an address brings the address's index, which takes as long as a batch.
-            let mut new = state.nat().of(holder).into_iter().flat_map(NatHolding::in_use);
+            let mut new = state.nat().in_use(holder);
             if new.any(|range| !self.has_blocks_of(range.address.into())) {
                 blocks = BLOCKS_PER_REVIEW;
             }
@@ -221,7 +222,7 @@ impl NatKeeper {
         let holder = state.sessions().holder_of(child.ike);
         let holder = holder.or(self.table.peer(slot).map(|it| it.holder)).unwrap_or(child.ike.0);
         let held = || {
-            let ranges = state.nat().of(holder).into_iter().flat_map(NatHolding::in_use);
+            let ranges = state.nat().in_use(holder);
             ranges.map(|range| Ipv4Addr::from(range.address))
         };
         // All of a peer's flows use one address (RFC 4787, REQ-2). Until the owner has chosen it,
@@ -234,6 +235,7 @@ impl NatKeeper {
                 .filter(|it| Some(*it) != paired && self.may_keep(connection, *it))
                 .last(),
             source_nat: connection.source_nat.is_on(),
+            is_site: has_several_hosts(connection, &child.parameters.selectors.remote),
         };
         if before.is_none_or(|before| before.holder != holder) {
             self.remove(spi);
@@ -336,6 +338,20 @@ impl NatKeeper {
         })
     }
 
+    /// Returns the occupancy of a holder's blocks on an address. The ports that a site keeps from its
+    /// busiest host count as used, so that the site grows before that host is refused.
+    pub(super) fn usage(&self, holder: u64, address: Ipv4Addr) -> NatUsage {
+        let usage = self.table.usage(holder, address);
+        let mut tunnels = self.tunnels.get(&holder).into_iter().flatten();
+        let is_site = tunnels.any(|spi| self.peers.get(spi).is_some_and(|(_, peer)| peer.is_site));
+        if is_site { usage.with_reserve() } else { usage }
+    }
+
+    /// Returns whether any of a holder's ports is mapped.
+    pub(super) fn has_mappings(&self, holder: u64) -> bool {
+        self.installed.get(&holder).into_iter().flatten().any(|it| !self.table.is_idle(*it))
+    }
+
     /// Returns the addresses to which a connection's peers may be translated.
     pub(super) fn choices(&self, connection: &Connection) -> impl Iterator<Item = Ipv4Addr> {
         let (all, nat) = (self.options.addresses.iter().copied(), &connection.source_nat);
@@ -369,7 +385,7 @@ impl NatKeeper {
     }
 
     /// Returns the first block in the table after `block`, or the very first for `None`.
-    pub(super) fn block_after(&self, block: Option<NatBlock>) -> Option<NatBlock> {
+    pub(crate) fn block_after(&self, block: Option<NatBlock>) -> Option<NatBlock> {
         let from = block.map_or_else(|| self.holders.range(..), |it| self.holders.range(it..));
         from.map(|(next, _)| *next).find(|next| Some(*next) != block)
     }
@@ -391,7 +407,7 @@ impl NatKeeper {
         self.index
     }
 
-    pub(super) const fn table(&self) -> &NatTable {
+    pub(crate) const fn table(&self) -> &NatTable {
         &self.table
     }
 

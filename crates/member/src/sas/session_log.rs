@@ -14,8 +14,8 @@ use crate::sas::Sas;
 use crate::scheduler::Walk;
 use holdfast_cluster::limits::{SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX};
 use holdfast_cluster::{
-    Command, Owner, SessionChange, SessionPeer, SessionStep, SessionTraffic, SessionUsage,
-    StateChange, level,
+    Command, Mutation, Owner, SessionChange, SessionPeer, SessionStep, SessionTraffic,
+    SessionUsage, StateChange, level, mutated,
 };
 use holdfast_datapath::{SaInfo, WorkerCommand};
 use holdfast_ike::{Ike, IkeSpi, SessionFact};
@@ -70,23 +70,28 @@ fn to_step(fact: SessionFact) -> SessionStep {
     }
 }
 
-/// Gives the peer of a route-based connection its site, and its configured networks in place of the
-/// any-to-any selectors. Removes the fields that members of an earlier release would not store.
+/// Gives a peer its site, and a route-based peer its configured networks in place of the any-to-any
+/// selectors. Removes the fields that members of an earlier release would not store.
 fn as_logged(mut step: SessionStep, cx: &Context) -> SessionStep {
-    if let SessionStep::Peer(peer) = &mut step
-        && cx.level() < level::CONTAINMENT
-    {
+    let SessionStep::Peer(peer) = &mut step else { return step };
+    if cx.level() < level::CONTAINMENT {
         (peer.authentication, peer.has_shared_key) = (String::new(), false);
     }
-    if let SessionStep::Peer(peer) = &mut step
-        && let Some(connection) =
-            cx.config.connection(&peer.connection).filter(|it| it.is_route_based())
-    {
+
+    let Some(traffic) = &cx.config.traffic else { return step };
+    let Some(connection) = cx.config.connection(&peer.connection) else { return step };
+    if connection.is_route_based() {
         let ranges = connection.remote_ranges().take(SESSION_NETWORKS_MAX + 1);
         peer.inner = ranges.map(|(range, _)| range.to_string()).collect();
-        peer.site = site_of(connection).unwrap_or_default();
         peer.truncate(SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX);
     }
+
+    let site = if cx.level() < level::SERVERS || mutated(Mutation::PortsBelongToTunnel) {
+        site_of(connection)
+    } else {
+        traffic.lookups.sites.of_peer(connection, peer)
+    };
+    peer.site = site.unwrap_or_default();
     step
 }
 
@@ -126,8 +131,6 @@ pub(crate) struct SessionCounter {
     proposed: u64,
     /// The byte counts in that entry.
     last_proposal: Vec<SessionTraffic>,
-    /// The time at which the inbound bytes of each open VPN session were last found to have grown.
-    heard: BTreeMap<u64, Nanos>,
     next_step: Nanos,
     /// The start of the next or current pass over all Child SAs, and the last SA that it has read.
     pass: (Nanos, Option<Spi>),
@@ -204,11 +207,8 @@ impl SessionCounter {
             && let Ok(entry) = cx.replica.propose(now, &command)
         {
             self.proposed = entry.index;
-            for SessionTraffic { id, is_final, .. } in &traffic {
+            for SessionTraffic { id, .. } in &traffic {
                 self.unreported.remove(id);
-                if *is_final {
-                    self.heard.remove(id);
-                }
             }
             self.last_proposal = traffic;
         }
@@ -266,11 +266,6 @@ impl Sas {
         self.sessions.read.get(&child).copied().unwrap_or_default()
     }
 
-    /// Returns when this owner last counted new bytes from a VPN session's peer.
-    pub(crate) fn last_heard(&self, session: u64) -> Option<Nanos> {
-        self.sessions.heard.get(&session).copied()
-    }
-
     /// Reads the byte counts of the Child SAs that `changes` are about to delete.
     pub(crate) fn count_deleted(&mut self, cx: &mut Context, now: Nanos, changes: &[StateChange]) {
         let deleted = changes.iter().filter_map(|change| match change {
@@ -284,23 +279,13 @@ impl Sas {
     }
 
     /// Adds the increase of a worker's Child SA byte counters to their VPN sessions.
-    pub(crate) fn on_session_bytes(
-        &mut self,
-        cx: &Context,
-        now: Nanos,
-        query: u64,
-        sas: &[SaInfo],
-    ) {
+    pub(crate) fn on_session_bytes(&mut self, query: u64, sas: &[SaInfo]) {
         let counter = &mut self.sessions;
         let Some((_, ids)) = counter.queries.remove(&query) else { return };
         for (info, id) in sas.iter().zip(ids) {
             let before = counter.read.get(&info.id).copied().unwrap_or_default();
             // A worker reports zeros for an SA that it does not have.
             let after = (info.inbound_bytes.max(before.0), info.outbound_bytes.max(before.1));
-            // A deleted SA can be counted after its session's end, when nothing would remove the time.
-            if after.0 > before.0 && cx.replica.state().sessions().is_open(id) {
-                counter.heard.insert(id, now);
-            }
             if after != before {
                 counter.read.insert(info.id, after);
                 let traffic = counter.unreported.entry(id).or_default();

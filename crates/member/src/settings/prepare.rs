@@ -21,6 +21,7 @@ use crate::Connection;
 use crate::config::{Addresses, MemberConfig, SharedConfig};
 use crate::context::Context;
 use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
+use crate::nat::sites::Sites;
 use crate::networks::balancing::services::service_map;
 use crate::networks::measurements::Plan;
 use crate::networks::shards::Pins;
@@ -53,6 +54,8 @@ pub struct Lookups {
     pub(crate) tables: ConnectionTables,
     /// The shards that the pinned connections require for their peers.
     pub(crate) pins: Pins,
+    /// The connections that share their NAT ports as backup tunnels.
+    pub(crate) sites: Sites,
     /// The pools that the owner watches, and the paths that it tests.
     pub(crate) measurements: Plan,
     /// The feature levels that the connections need.
@@ -96,6 +99,7 @@ impl Lookups {
             on_demand: on_demand.map(|(place, _)| place).collect(),
             tables: ConnectionTables::of(connections, workers),
             pins: Pins::of(connections),
+            sites: Sites::of(connections),
             measurements: Plan::of(connections),
             level_needs: LevelNeeds::of(connections),
         }

@@ -2,9 +2,9 @@
 
 use super::settings::{all_use, change, configured, edit};
 use super::*;
-use holdfast_cluster::{MemberRecord, SessionPosition, State};
-use holdfast_packet::Nanos;
-use holdfast_sim::world::NAT_ADDRESSES;
+use holdfast_cluster::{MemberRecord, SessionPosition, State, level};
+use holdfast_packet::{Nanos, frame};
+use holdfast_sim::world::{BEYOND, NAT_ADDRESSES};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -447,4 +447,72 @@ fn new_gateway_serves_its_whole_pool_and_skips_the_ports_of_its_machine() {
         assert!(!flows.keys().any(|it| is_machines(&it.port())));
         assert_invariants(&mut world);
     }
+}
+
+/// Returns a site whose primary and backup routers are the peers 0 and 1, with both tunnels up.
+fn site_with_backup(setup: Setup) -> World {
+    let start = Some(holdfast_ike::Start::Now);
+    let mut world = world(Setup { subnets: 1, start, in_reserve: true, peers: 2, ..setup });
+    let are_up = |world: &World| world.peers().iter().all(|peer| peer.sending().is_some());
+    world.run_until(TIMEOUT_MS, are_up).expect("both tunnels");
+    world.run_for_ms(500);
+    world
+}
+
+/// Opens 64 flows of a host behind the primary router.
+fn open_at_site(world: &mut World) -> Flows {
+    let since = world.now();
+    world.peers_mut()[0].new_flows();
+    set_traffic(world, &[0], Some(500));
+    world.run_for_ms(40);
+    set_traffic(world, &[0], None);
+    world.run_for_ms(100);
+    world.nat_flows(since)
+}
+
+#[test]
+fn nat_flows_move_to_a_backup_tunnel_also_if_they_are_older_than_an_upgrade() {
+    for level_max in [level::SERVERS - 1, u32::MAX] {
+        let mut world = site_with_backup(Setup { level_max, ..Setup::with_source_nat() });
+        let flows = open_at_site(&mut world);
+        assert_eq!(flows.len(), 64);
+
+        for id in [1, 2, 3].map(MemberId) {
+            world.edit(id, |config| config.level_max = u32::MAX);
+            world.restart(id, false).unwrap();
+            world.run_for_ms(2_000);
+        }
+        assert_eq!(world.broken_nat_flows(&flows), 0);
+        let logged: Vec<_> = state(&world).sessions().log().open().collect();
+        assert_eq!(logged[0].usage.nat, logged[1].usage.nat);
+
+        world.log_out(0);
+        world.run_for_ms(1);
+        world.set_peer_plugged(0, false);
+        world.run_for_ms(100);
+        for to in flows.keys() {
+            world.send_from_inside(&frame::udp_packet(BEYOND, 7, *to.ip(), to.port(), b"?"));
+        }
+        world.run_for_ms(100);
+        assert_eq!(world.peers()[1].calls(), 64);
+        assert_invariants(&mut world);
+    }
+}
+
+#[test]
+fn busy_host_makes_its_site_grow_to_its_share_of_nat_ports_and_is_then_named() {
+    let mut world = site_with_backup(Setup { members: 1, ..Setup::with_source_nat() });
+    world.edit(MemberId(1), |config| {
+        let nat = &mut config.traffic.as_mut().unwrap().addresses.nat;
+        (nat.addresses, nat.host_ports) = (vec![OWN], 64_512..=65_535);
+    });
+    world.restart(MemberId(1), false).unwrap();
+    world.run_for_ms(2_000);
+
+    let flows: Flows = (0..9).flat_map(|_| open_at_site(&mut world)).collect();
+    assert_eq!(flows.len(), 512 * 7 / 8);
+
+    let host = format!("host {} has used up", flows.values().next().unwrap().ip());
+    let notices = status(&mut world, MemberId(1)).notices;
+    assert!(notices.iter().any(|it| it.what.contains(&host)), "{notices:?}");
 }
