@@ -13,6 +13,7 @@
 //! A check that cannot be run on this member says nothing about its target. The target keeps its
 //! last result, and [`Checker::local_fault`] returns the reason.
 
+mod body;
 pub mod dns;
 pub mod http;
 mod monitor;
@@ -26,11 +27,11 @@ mod tls;
 use crate::common::log;
 use crate::config::Traffic;
 use holdfast_cluster::TargetId;
-use holdfast_member::{Check, ServiceConfig, TargetConfig};
-use monitor::CheckReport;
+use holdfast_member::{HealthCheck, ServiceConfig, TargetConfig};
+use monitor::{CheckReport, TargetMonitor};
 use runner::{Message, RunnerHandle, Spawn};
-use schedule::{CHECK_INTERVAL, CheckId, TargetCheck};
-use std::collections::{BTreeMap, VecDeque};
+use schedule::{CheckId, RETRY_INTERVAL, TargetCheck};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
@@ -41,8 +42,8 @@ use std::{fmt, thread};
 const RESULTS_PER_TURN: usize = 32;
 
 /// A change in a target's health, overall or within one load-balanced service: the ID that is
-/// affected, and whether its health check now passes.
-type HealthChange = (TargetId, bool);
+/// affected, and the new result of its health check.
+type HealthChange = (TargetId, Verdict);
 
 /// A callback that wakes the thread that calls [`Checker::poll`].
 type Wake = Arc<dyn Fn() + Send + Sync>;
@@ -84,9 +85,10 @@ struct Subscriber {
     id: TargetId,
     target: String,
     service: Option<String>,
-    /// Whether the last health check result that was reported to the controller was a pass; `None`
-    /// before the first result.
-    reported: Option<bool>,
+    /// The last result of this check that was reported to the controller.
+    reported: Option<Verdict>,
+    /// Whether the last reported result was a failure, even if the check has changed since then.
+    is_failing: bool,
 }
 
 /// The state of the thread that runs all health checks.
@@ -130,15 +132,22 @@ impl Checker {
     }
 
     /// Replaces the targets and services whose health checks are run. A check that stays the same
-    /// keeps its result and its place in the schedule.
+    /// keeps its result and its place in the schedule. After a change of its check, a target keeps
+    /// its health until the new check reaches a threshold.
     pub fn set_targets(&mut self, targets: &[TargetConfig], services: &[ServiceConfig]) {
         let mut wanted = wanted_checks(targets, services);
+        let previous = self.checks.values().flat_map(|it| &it.subscribers);
+        let failing: BTreeSet<_> = previous.filter(|it| it.is_failing).map(|it| it.id).collect();
+        for subscriber in wanted.values_mut().flatten() {
+            subscriber.is_failing = failing.contains(&subscriber.id);
+        }
+
         self.checks.retain(|_, shared| {
             let Some(mut subscribers) = wanted.remove(&shared.check) else { return false };
-            let reported: BTreeMap<_, _> =
-                shared.subscribers.iter().map(|it| (it.id, it.reported)).collect();
+            let mut reported: BTreeMap<_, _> =
+                shared.subscribers.drain(..).map(|it| (it.id, it.reported)).collect();
             for subscriber in &mut subscribers {
-                subscriber.reported = reported.get(&subscriber.id).copied().flatten();
+                subscriber.reported = reported.remove(&subscriber.id).flatten();
             }
             shared.subscribers = subscribers;
             true
@@ -184,7 +193,7 @@ impl Checker {
             while let Some((id, index, verdict)) = self.results.pop_front() {
                 let shared = self.checks.get_mut(&id);
                 if let Some(subscriber) = shared.and_then(|it| it.subscribers.get_mut(index)) {
-                    return Some(subscriber.report(&verdict));
+                    return Some(subscriber.report(verdict));
                 }
             }
             match &self.thread {
@@ -232,12 +241,12 @@ impl Checker {
             }
         }
         if let CheckThread::Running(runner) = &self.thread {
-            runner.set_checks(self.checks.iter().map(|(id, it)| (*id, it.check.clone())).collect());
+            runner.set_checks(self.checks.iter().map(|(id, it)| (*id, it.job())).collect());
         }
     }
 
     fn thread_failed(&mut self, reason: &str) {
-        self.thread = CheckThread::Failed(Instant::now() + CHECK_INTERVAL);
+        self.thread = CheckThread::Failed(Instant::now() + RETRY_INTERVAL);
         self.set_all_faults(reason);
     }
 
@@ -270,20 +279,36 @@ impl Checker {
 }
 
 impl SharedCheck {
+    /// Returns the check, and the history with which the thread starts it if it is new.
+    fn job(&self) -> (TargetCheck, TargetMonitor) {
+        let was_failing = self.subscribers.iter().any(|it| it.is_failing);
+        (self.check.clone(), TargetMonitor::new(self.check.timing, was_failing))
+    }
+
     /// Returns the result of a health check that several targets or services share, once for each
     /// of them to which it has not been reported yet.
     fn results(&self, id: CheckId) -> impl Iterator<Item = (CheckId, usize, Verdict)> {
         self.subscribers.iter().enumerate().filter_map(move |(index, subscriber)| {
             let verdict = self.verdict.as_ref()?;
-            (subscriber.reported != Some(verdict.is_ok())).then(|| (id, index, verdict.clone()))
+            (subscriber.reported.as_ref() != Some(verdict)).then(|| (id, index, verdict.clone()))
         })
     }
 }
 
 impl Subscriber {
-    /// Logs that a target's health check result has changed, and returns the change for the
-    /// member's state machine.
-    fn report(&mut self, verdict: &Verdict) -> HealthChange {
+    /// Records a new result, and returns the change for the member's state machine.
+    fn report(&mut self, verdict: Verdict) -> HealthChange {
+        // A server that alternates between two errors must not flood the log.
+        if self.reported.as_ref().map(Result::is_ok) != Some(verdict.is_ok()) {
+            self.log(&verdict);
+        }
+
+        self.is_failing = verdict.is_err();
+        self.reported = Some(verdict.clone());
+        (self.id, verdict)
+    }
+
+    fn log(&self, verdict: &Verdict) {
         let (name, service) = (self.target.as_str(), self.service.as_deref());
         let check = match service {
             Some(service) => format!("the health check of service {service}"),
@@ -307,8 +332,6 @@ impl Subscriber {
                 "target {name} failed {check}"
             ),
         }
-        self.reported = Some(verdict.is_ok());
-        (self.id, verdict.is_ok())
     }
 }
 
@@ -319,15 +342,17 @@ fn wanted_checks(
     services: &[ServiceConfig],
 ) -> BTreeMap<TargetCheck, Vec<Subscriber>> {
     let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    let mut add = |id, target: &TargetConfig, check: &Option<Check>, service: Option<&String>| {
-        // The configuration allows no check of an IPv6 target: the kernel's interface has no IPv6
-        // address.
-        if let (Some(check), IpAddr::V4(address)) = (check.clone(), target.address) {
-            let (target, service) = (target.name.clone(), service.cloned());
-            let subscriber = Subscriber { id, target, service, reported: None };
-            wanted.entry(TargetCheck { address, check }).or_default().push(subscriber);
-        }
-    };
+    let mut add =
+        |id, target: &TargetConfig, check: &Option<HealthCheck>, service: Option<&String>| {
+            // The configuration allows no check of an IPv6 target: the kernel's interface has no IPv6
+            // address.
+            if let (Some(check), IpAddr::V4(address)) = (check.clone(), target.address) {
+                let (target, service) = (target.name.clone(), service.cloned());
+                let subscriber =
+                    Subscriber { id, target, service, reported: None, is_failing: false };
+                wanted.entry(TargetCheck::new(address, check)).or_default().push(subscriber);
+            }
+        };
     for target in targets {
         add(target.id, target, &target.check, None);
     }

@@ -187,6 +187,8 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "service_check",
                 "A target has begun (`passes` is true) or ceased to pass the health check of the service `service`.",
             ),
+            ("target_silent", "A target [answers no TCP handshakes](targets.md#silent-targets)."),
+            ("target_silent_ended", "A target no longer counts as silent."),
             ("target_draining", "A target has started (`draining` is true) or stopped draining."),
             (
                 "target_vacated",

@@ -484,6 +484,7 @@ fn target(reply: TargetReply) -> api::Target {
             Some(report) => Some(report.healthy && reply.serves != Some(false)),
             None => reply.serves,
         },
+        silent: reply.silent,
         load_percent: report.map(|report| report.load_percent),
         sockets: report.map(|report| report.connections),
         connections: reply.connections,

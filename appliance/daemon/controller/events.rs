@@ -181,6 +181,12 @@ fn log(event: &MemberEvent) {
             draining,
             "{event}"
         ),
+        MemberEvent::TargetSilent { target, destination: Some(_) } => {
+            log::warn!(event = "target_silent", target_name = target, "{event}");
+        }
+        MemberEvent::TargetSilent { target, .. } => {
+            log::info!(event = "target_silent_ended", target_name = target, "{event}");
+        }
         MemberEvent::TargetVacated { target, .. } => {
             log::warn!(event = "target_vacated", target, target_name = target, "{event}");
         }

@@ -102,7 +102,11 @@ impl Controller {
         {
             self.handle(Input::Target { target, event })?;
         }
-        while let Some((target, serves)) = self.parts.checker.poll() {
+        while let Some((target, verdict)) = self.parts.checker.poll() {
+            let serves = verdict.is_ok();
+            if let Err(reason) = verdict {
+                self.handle(Input::CheckFailure { target, reason })?;
+            }
             self.handle(Input::Target { target, event: TargetEvent::Checked { serves } })?;
         }
         Ok(())

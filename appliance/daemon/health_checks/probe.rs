@@ -1,9 +1,9 @@
 //! One run of a health check on a non-blocking socket.
 
-use super::http::{self, StatusParser};
+use super::http::{self, ResponseParser};
 use super::schedule::TargetCheck;
 use super::{dns, tls};
-use holdfast_member::Check;
+use holdfast_member::{Check, CheckTiming, HttpCheck};
 use mio::net::{TcpStream, UdpSocket};
 use mio::{Interest, Registry, Token};
 use rustix::io::Errno;
@@ -13,17 +13,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-/// A health check's timeout for connecting, for each read and for the answer to a datagram.
-pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time limit for a health check's whole exchange after connecting, so that a target cannot
-/// keep its check open by answering slowly.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const IO_TIMEOUT: Duration = Duration::from_millis(CheckTiming::IO_TIMEOUT_MS);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(CheckTiming::EXCHANGE_TIMEOUT_MS);
 /// The size of a health check's read buffer. It exceeds the longest expected answer and a DNS
 /// response without EDNS.
 const READ_BYTES: usize = 2_048;
-/// The maximum size of a server's TLS handshake, so that one target cannot occupy the thread. Long
-/// certificate chains have a tenth of this size.
-const HANDSHAKE_BYTES_MAX: usize = 256 * 1_024;
+/// The maximum size of a server's TLS handshake and response, so that one target cannot occupy the
+/// thread. Long certificate chains have a tenth of this size.
+const RECEIVED_BYTES_MAX: usize = 256 * 1_024;
 /// The maximum number of unrelated datagrams that a health check skips in a row, so that one target
 /// cannot occupy the thread.
 const STRAY_DATAGRAMS_MAX: usize = 16;
@@ -51,6 +48,8 @@ impl From<io::Error> for Failure {
 pub(super) struct Probe {
     transport: Transport,
     deadline: Instant,
+    /// The configured time limit for the whole run, which replaces the default timeouts.
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -73,7 +72,8 @@ struct Connection {
 #[derive(Debug)]
 enum Exchange {
     Nothing,
-    Http { unsent: Vec<u8>, parser: StatusParser },
+    Http { unsent: Vec<u8>, parser: Box<ResponseParser> },
+    Https { client: Box<ClientConnection>, parser: Box<ResponseParser> },
     Tls(Box<ClientConnection>),
 }
 
@@ -107,13 +107,12 @@ impl Probe {
         let to = |port: &u16| SocketAddr::from((check.address, *port));
         let mut transport = match &check.check {
             Check::Tcp { port } => Transport::connect(own, to(port), Exchange::Nothing)?,
-            Check::Http { port, path, host } => {
-                let unsent = http::request(to(port), host.as_deref(), path);
-                let parser = StatusParser::default();
-                Transport::connect(own, to(port), Exchange::Http { unsent, parser })?
+            Check::Http(http) => {
+                Transport::connect(own, to(&http.port), Exchange::http(check.address, http)?)?
             }
             Check::Tls { port, name } => {
-                Transport::connect(own, to(port), Exchange::Tls(Box::new(tls::client(name)?)))?
+                let client = Box::new(tls::handshake_client(name)?);
+                Transport::connect(own, to(port), Exchange::Tls(client))?
             }
             Check::Dns { port, name } => {
                 let mut id = [0; 2];
@@ -134,7 +133,9 @@ impl Probe {
             Transport::Udp { socket, .. } => registry.register(socket, token, Interest::READABLE),
         };
         registered.map_err(local("watch a socket"))?;
-        Ok(Self { transport, deadline: now + IO_TIMEOUT })
+
+        let timeout = check.timing.timeout_ms.map(Duration::from_millis);
+        Ok(Self { transport, deadline: now + timeout.unwrap_or(IO_TIMEOUT), timeout })
     }
 
     /// Returns the time at which [`Self::advance`] must be called if the socket has no event.
@@ -152,6 +153,7 @@ impl Probe {
                 let before = (connection.connected, connection.received_bytes);
                 let outcome = connection.advance(now);
                 if let Some(connected) = connection.connected
+                    && self.timeout.is_none()
                     && before != (connection.connected, connection.received_bytes)
                 {
                     self.deadline = (now + IO_TIMEOUT).min(connected + EXCHANGE_TIMEOUT);
@@ -164,8 +166,35 @@ impl Probe {
         }
         (self.deadline <= now).then(|| match self.transport {
             Transport::Udp { expected: Expected::NoError, .. } => Ok(()),
-            _ => Err(Failure::Target(ErrorKind::TimedOut.into())),
+            _ => Err(Failure::Target(self.timeout_error())),
         })
+    }
+
+    fn timeout_error(&self) -> io::Error {
+        let limit = self.timeout.unwrap_or(IO_TIMEOUT);
+        let reason = match self.transport {
+            Transport::Tcp(Connection { connected: None, .. }) => {
+                format!("no connection within {limit:?}")
+            }
+            Transport::Tcp(Connection { received_bytes: 1.., .. }) => {
+                "timed out waiting for a complete response".to_owned()
+            }
+            _ => format!("no response within {limit:?}"),
+        };
+        io::Error::new(ErrorKind::TimedOut, reason)
+    }
+}
+
+impl Exchange {
+    fn http(address: Ipv4Addr, check: &HttpCheck) -> io::Result<Self> {
+        let name = check.host.clone().unwrap_or_else(|| address.to_string());
+        let request = http::request(check, &name);
+        let parser = Box::new(ResponseParser::new(check));
+        if !check.uses_tls {
+            return Ok(Self::Http { unsent: request, parser });
+        }
+
+        Ok(Self::Https { client: Box::new(tls::https_client(&name, &request)?), parser })
     }
 }
 
@@ -223,48 +252,69 @@ impl Connection {
             stream.peer_addr().map_err(|_| io::Error::from(ErrorKind::WouldBlock))?;
             *connected = Some(now);
         }
+
         let mut count = |length: usize| {
             *received_bytes += length;
-            match length {
-                0 => Err(io::Error::other("the target closed the connection too early")),
-                _ if *received_bytes > HANDSHAKE_BYTES_MAX => {
-                    Err(io::Error::other("the target's response is too long"))
-                }
-                _ => Ok(length),
+            if *received_bytes > RECEIVED_BYTES_MAX {
+                return Err(io::Error::other("the response is too long"));
             }
+            Ok(length)
         };
+        let mut buffer = [0; READ_BYTES];
         match exchange {
             Exchange::Nothing => Ok(()),
-            Exchange::Http { unsent, parser } => {
+            Exchange::Http { unsent, parser } => loop {
                 while !unsent.is_empty() {
                     let length = stream.write(unsent)?;
                     unsent.drain(..length);
                 }
-                let mut buffer = [0; READ_BYTES];
-                loop {
-                    let length = count(stream.read(&mut buffer)?)?;
-                    match parser.parse(&buffer[..length])? {
-                        None => {}
-                        Some(200..400) => return Ok(()),
-                        Some(status) => {
-                            let reason = format!("the target returned HTTP status {status}");
-                            return Err(io::Error::other(reason));
-                        }
-                    }
-                }
-            }
-            Exchange::Tls(tls) => loop {
-                while tls.wants_write() {
-                    tls.write_tls(stream)?;
-                }
-                if !tls.is_handshaking() {
+                let length = count(stream.read(&mut buffer)?)?;
+                if parser.parse(&buffer[..length])? {
                     return Ok(());
                 }
-                count(tls.read_tls(stream)?)?;
-                tls.process_new_packets().map_err(io::Error::other)?;
+            },
+            Exchange::Https { client, parser } => loop {
+                let length = match client.reader().read(&mut buffer) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                        send_records(client, stream)?;
+                        count(receive_records(client, stream)?)?;
+                        continue;
+                    }
+                    // Many servers close the connection without a close_notify alert.
+                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+                    read => read?,
+                };
+                if parser.parse(&buffer[..length])? {
+                    return Ok(());
+                }
+            },
+            Exchange::Tls(client) => loop {
+                send_records(client, stream)?;
+                if !client.is_handshaking() {
+                    return Ok(());
+                }
+                count(receive_records(client, stream)?)?;
             },
         }
     }
+}
+
+fn send_records(client: &mut ClientConnection, stream: &mut TcpStream) -> io::Result<()> {
+    while client.wants_write() {
+        client.write_tls(stream)?;
+    }
+    Ok(())
+}
+
+/// Passes the result of one read to a TLS client, and returns its length.
+fn receive_records(client: &mut ClientConnection, stream: &mut TcpStream) -> io::Result<usize> {
+    let length = client.read_tls(stream)?;
+    if length == 0 && client.is_handshaking() {
+        return Err(io::Error::other("connection closed during the TLS handshake"));
+    }
+
+    client.process_new_packets().map_err(tls::explain)?;
+    Ok(length)
 }
 
 impl Expected {

@@ -27,7 +27,7 @@ const DESCRIPTOR_SHARE: u64 = 4;
 /// A function that starts the health check thread. Tests replace it.
 pub(super) type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
-type Checks = BTreeMap<CheckId, TargetCheck>;
+type Checks = BTreeMap<CheckId, (TargetCheck, TargetMonitor)>;
 
 /// A message from the health check thread. Only changes are sent.
 #[derive(Debug)]
@@ -153,14 +153,24 @@ impl Runner {
         self.probes.retain(|id, _| checks.contains_key(id));
         self.deadlines.retain(|(_, id)| checks.contains_key(id));
         self.monitors.retain(|id, _| checks.contains_key(id));
+        let mut scheduled = BTreeMap::new();
+        for (id, (check, monitor)) in checks {
+            self.monitors.entry(id).or_insert(monitor);
+            scheduled.insert(id, check);
+        }
+
         let share = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / DESCRIPTOR_SHARE;
         let sockets_max = usize::try_from(share).unwrap_or(usize::MAX);
-        self.schedule.set_checks(Instant::now(), checks, sockets_max);
+        self.schedule.set_checks(Instant::now(), scheduled, sockets_max);
     }
 
     fn start_due(&mut self) {
         for _ in 0..STARTS_PER_TURN {
             let now = Instant::now();
+            if let Some(id) = self.schedule.evict(now) {
+                drop(self.take(id));
+            }
+
             let Some((id, check)) = self.schedule.start_next(now) else { return };
             match Probe::start(self.own, check, self.poll.registry(), Token(id), now) {
                 Ok(probe) => self.keep(id, probe),
@@ -170,12 +180,17 @@ impl Runner {
     }
 
     fn advance(&mut self, id: CheckId) {
-        let Some(mut probe) = self.probes.remove(&id) else { return };
-        self.deadlines.remove(&(probe.deadline(), id));
+        let Some(mut probe) = self.take(id) else { return };
         match probe.advance(Instant::now()) {
             None => self.keep(id, probe),
             Some(result) => self.finish(id, result),
         }
+    }
+
+    fn take(&mut self, id: CheckId) -> Option<Probe> {
+        let probe = self.probes.remove(&id)?;
+        self.deadlines.remove(&(probe.deadline(), id));
+        Some(probe)
     }
 
     fn keep(&mut self, id: CheckId, probe: Probe) {
@@ -187,10 +202,12 @@ impl Runner {
         let outcome = match &result {
             Ok(()) => Outcome::Passed,
             Err(Failure::Target(error)) if error.raw_os_error().is_some() => Outcome::Refused,
-            Err(_) => Outcome::Failed,
+            Err(Failure::Target(_)) => Outcome::Failed,
+            Err(Failure::Local(_)) => Outcome::NotRun,
         };
-        if self.schedule.finish(Instant::now(), id, outcome) {
-            let monitor = self.monitors.entry(id).or_default();
+        if self.schedule.finish(Instant::now(), id, outcome)
+            && let Some(monitor) = self.monitors.get_mut(&id)
+        {
             monitor.record(result, |report| self.reporter.send(Message::Report(id, report)));
         }
     }

@@ -1,26 +1,31 @@
 //! Decides when each health check runs. This module does no I/O.
 //!
 //! Each running check needs a socket. Checks that took long the last time share half of the
-//! sockets, so dead targets cannot starve the others.
+//! sockets, so dead targets cannot starve the others. A check that hangs for the first time gives
+//! up its socket if a quick check needs one, and runs again among the slow checks.
 //!
 //! A UDP check without an expected answer passes on silence. However, a host sends only about one
 //! ICMP error per second to each address, so a closed port is also silent shortly after another
 //! error. The datagrams that may cause errors therefore go to such a host one by one, with a pause
 //! after each error.
 
-use holdfast_member::Check;
+use holdfast_member::{Check, CheckTiming, HealthCheck};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-/// The pause between the end of a health check and its next run.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause after a check that is new or could not be run. A member is not ready to take
+/// over without results, so it does not wait for a long interval.
+pub(super) const RETRY_INTERVAL: Duration =
+    Duration::from_millis(CheckTiming::FIRST_INTERVAL_MS_MAX);
 /// The longest gap between the first runs of two new health checks. The gap shrinks if there are
-/// many, so that all start within one check interval.
+/// many, so that all start within [`RETRY_INTERVAL`].
 const START_GAP_MAX: Duration = Duration::from_millis(10);
 /// The duration from which a health check counts as slow, which limits it to half of the sockets.
-/// It is far above a round trip on the inside network, and below every timeout.
+/// It is far above a round trip on the inside network, and below the default timeout.
 const SLOW: Duration = Duration::from_millis(500);
+/// The time for which a check that was quick may keep another quick check waiting for a socket.
+const QUICK_RUN_MAX: Duration = Duration::from_secs(2);
 /// The pause in a host's UDP health checks after an ICMP error, until the host can send another
 /// error: the default of Linux's `icmp_ratelimit`, plus a margin.
 const ICMP_PAUSE: Duration = Duration::from_millis(1_250);
@@ -36,9 +41,14 @@ pub(super) type CheckId = usize;
 pub(super) struct TargetCheck {
     pub(super) address: Ipv4Addr,
     pub(super) check: Check,
+    pub(super) timing: CheckTiming,
 }
 
 impl TargetCheck {
+    pub(super) fn new(address: Ipv4Addr, check: HealthCheck) -> Self {
+        Self { address, check: check.kind, timing: check.timing }
+    }
+
     const fn passes_on_silence(&self) -> bool {
         matches!(self.check, Check::Udp { answer: None, .. })
     }
@@ -55,6 +65,8 @@ pub(super) enum Outcome {
     Failed,
     /// The health check failed with an error from the network: for UDP, an ICMP error.
     Refused,
+    /// This member could not run the health check.
+    NotRun,
 }
 
 /// A class of health checks that share a waiting queue: quick checks, slow checks, or the
@@ -84,6 +96,20 @@ struct Entry {
     /// Whether the target's ICMP rate limit may have suppressed the error for this run of a UDP
     /// health check, so that silence proves nothing.
     is_doubtful: bool,
+    /// The number of finished runs, which saturates above every threshold.
+    runs: u8,
+}
+
+impl Entry {
+    /// Counts a finished run, and returns the pause before the next run.
+    fn count_run(&mut self, outcome: Outcome) -> Duration {
+        let has_run = outcome != Outcome::NotRun;
+        self.runs = self.runs.saturating_add(has_run.into());
+
+        let CheckTiming { interval_ms, fall, rise, .. } = self.check.timing;
+        let interval = Duration::from_millis(interval_ms);
+        if has_run && self.runs >= fall.max(rise) { interval } else { interval.min(RETRY_INTERVAL) }
+    }
 }
 
 /// The schedule of all health checks.
@@ -94,7 +120,8 @@ pub(super) struct Schedule {
     /// The hosts that have a UDP health check that passes if nothing comes back.
     paced_hosts: BTreeSet<Ipv4Addr>,
     sockets_max: usize,
-    running: usize,
+    /// The running health checks from [`Lane::Quick`], by their start.
+    running_quick: BTreeSet<(Instant, CheckId)>,
     /// The number of running health checks that are slow or rate-limited, that is, not from
     /// [`Lane::Quick`].
     running_slow: usize,
@@ -102,7 +129,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Replaces the scheduled health checks and the number that may run at once. New checks are
-    /// spread over the next interval, and removed checks no longer count as running.
+    /// spread over the next second, and removed checks no longer count as running.
     pub(super) fn set_checks(
         &mut self,
         now: Instant,
@@ -118,14 +145,15 @@ impl Schedule {
             !queue.waiting.is_empty() || queue.opens > now
         });
         let running = self.entries.values().filter(|entry| entry.started.is_some());
-        self.running_slow = running.clone().filter(|entry| entry.lane != Lane::Quick).count();
-        self.running = running.count();
+        self.running_slow = running.filter(|entry| entry.lane != Lane::Quick).count();
+        self.running_quick.retain(|(_, id)| self.entries.contains_key(id));
         let count = u32::try_from(checks.len()).unwrap_or(u32::MAX).max(1);
-        let gap = (CHECK_INTERVAL / count).min(START_GAP_MAX);
+        let gap = (RETRY_INTERVAL / count).min(START_GAP_MAX);
         for (index, (id, check)) in (0..count).zip(checks) {
             let lane =
                 if check.passes_on_silence() { Lane::Paced(check.address) } else { Lane::Quick };
-            self.entries.insert(id, Entry { check, lane, started: None, is_doubtful: false });
+            self.entries
+                .insert(id, Entry { check, lane, started: None, is_doubtful: false, runs: 0 });
             self.queue(lane, now).waiting.insert((now + gap * index, id));
         }
     }
@@ -133,7 +161,31 @@ impl Schedule {
     /// Returns the time at which the next health check can start, unless all must wait for a free
     /// socket.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.candidates().map(|(_, starts, _)| starts).min()
+        self.candidates().map(|(_, starts, _)| starts).chain(self.eviction_due()).min()
+    }
+
+    /// Moves a hanging check to the slow lane if a quick check needs its socket. Returns the check,
+    /// whose run the caller must abandon without a result.
+    pub(super) fn evict(&mut self, now: Instant) -> Option<CheckId> {
+        if self.eviction_due()? > now {
+            return None;
+        }
+
+        let (_, id) = self.running_quick.pop_first()?;
+        let entry = self.entries.get_mut(&id)?;
+        (entry.started, entry.lane) = (None, Lane::Slow);
+        self.queue(Lane::Slow, now).waiting.insert((now, id));
+        Some(id)
+    }
+
+    fn eviction_due(&self) -> Option<Instant> {
+        let (started, _) = *self.running_quick.first().filter(|_| !self.has_free_socket())?;
+        let (needed, _) = *self.queues.get(&Lane::Quick)?.waiting.first()?;
+        Some(needed.max(started + QUICK_RUN_MAX))
+    }
+
+    fn has_free_socket(&self) -> bool {
+        self.running_quick.len() + self.running_slow < self.sockets_max
     }
 
     /// Marks the health check that has been due the longest as running, and returns it.
@@ -146,8 +198,11 @@ impl Schedule {
         }
         let entry = self.entries.get_mut(&id)?;
         (entry.started, entry.is_doubtful) = (Some(now), false);
-        self.running += 1;
-        self.running_slow += usize::from(lane != Lane::Quick);
+        if lane == Lane::Quick {
+            self.running_quick.insert((now, id));
+        } else {
+            self.running_slow += 1;
+        }
         Some((id, &entry.check))
     }
 
@@ -156,7 +211,7 @@ impl Schedule {
     pub(super) fn finish(&mut self, now: Instant, id: CheckId, outcome: Outcome) -> bool {
         let Some(entry) = self.entries.get_mut(&id) else { return false };
         let Some(started) = entry.started.take() else { return false };
-        self.running -= 1;
+        self.running_quick.remove(&(started, id));
         self.running_slow -= usize::from(entry.lane != Lane::Quick);
         let (host, passes_on_silence) = (entry.check.address, entry.check.passes_on_silence());
         let shares_errors = entry.check.uses_udp() && self.paced_hosts.contains(&host);
@@ -169,7 +224,7 @@ impl Schedule {
         };
         entry.lane = lane;
         let is_void = passes_on_silence && entry.is_doubtful && outcome == Outcome::Passed;
-        let due = if is_void { started } else { now + CHECK_INTERVAL };
+        let due = if is_void { started } else { now + entry.count_run(outcome) };
         self.queue(lane, now).waiting.insert((due, id));
         if shares_errors && outcome == Outcome::Refused {
             self.queue(lane, now).opens = now + ICMP_PAUSE;
@@ -184,7 +239,7 @@ impl Schedule {
     /// due, when that check can start, and the queue's key.
     fn candidates(&self) -> impl Iterator<Item = (Instant, Instant, Lane)> {
         self.queues.iter().filter_map(|(lane, queue)| {
-            let has_socket = self.running < self.sockets_max
+            let has_socket = self.has_free_socket()
                 && (*lane == Lane::Quick || self.running_slow < self.sockets_max / 2);
             let (due, _) = *queue.waiting.first().filter(|_| has_socket)?;
             Some((due, due.max(queue.opens), *lane))
@@ -206,14 +261,14 @@ mod tests {
     /// milliseconds and the ID of each run, and returns its duration and outcome. Returns the start
     /// and outcome of each check's valid runs, and the peak number of concurrent runs.
     fn run(
-        checks: Vec<Check>,
+        checks: Vec<impl Into<HealthCheck>>,
         sockets_max: usize,
         seconds: u64,
         mut target: impl FnMut(u64, CheckId) -> (u64, Outcome),
     ) -> (Vec<Vec<(u64, Outcome)>>, usize) {
         let (zero, mut schedule) = (Instant::now(), Schedule::default());
         let mut runs = vec![Vec::new(); checks.len()];
-        let checks = checks.into_iter().map(|check| TargetCheck { address: HOST, check });
+        let checks = checks.into_iter().map(|check| TargetCheck::new(HOST, check.into()));
         schedule.set_checks(zero, checks.enumerate().collect(), sockets_max);
         let (mut running, mut most) = (BTreeMap::<(u64, CheckId), (u64, Outcome)>::new(), 0);
         for ms in 0..seconds * 1_000 {
@@ -224,7 +279,11 @@ mod tests {
                     runs[id].push((started, outcome));
                 }
             }
-            while let Some((id, _)) = schedule.start_next(now) {
+            loop {
+                if let Some(evicted) = schedule.evict(now) {
+                    running.retain(|(_, id), _| *id != evicted);
+                }
+                let Some((id, _)) = schedule.start_next(now) else { break };
                 let (duration, outcome) = target(ms, id);
                 running.insert((ms + duration, id), (ms, outcome));
             }
@@ -257,6 +316,25 @@ mod tests {
     }
 
     #[test]
+    fn checks_that_hang_for_a_long_timeout_do_not_starve_a_live_target_of_sockets() {
+        let answer = |_, id| if id == 0 { (1, Outcome::Passed) } else { (30_000, Outcome::Failed) };
+        let (runs, most) = run(tcp(25), 20, 100, answer);
+        assert_eq!(most, 20);
+        assert!(runs[0].windows(2).all(|it| it[1].0 - it[0].0 < 3_000), "{:?}", runs[0]);
+        assert!(runs[0].len() > 90 && runs.iter().all(|runs| !runs.is_empty()), "{runs:?}");
+    }
+
+    #[test]
+    fn long_check_interval_delays_neither_the_first_verdict_nor_a_retry_after_a_local_fault() {
+        let timing = CheckTiming { interval_ms: 10_000, ..CheckTiming::default() };
+        let check = HealthCheck { kind: Check::Tcp { port: 80 }, timing };
+        let answer = |ms, _| (1, if ms / 1_000 == 12 { Outcome::NotRun } else { Outcome::Failed });
+        let (runs, _) = run(vec![check], 2, 25, answer);
+        let seconds: Vec<_> = runs[0].iter().map(|it| it.0 / 1_000).collect();
+        assert_eq!(seconds, [0, 1, 2, 12, 13, 23]);
+    }
+
+    #[test]
     fn udp_health_check_of_a_closed_port_never_passes_despite_the_icmp_rate_limit() {
         for round_trip_ms in [1, 40] {
             let udp = |port| Check::Udp { port, payload: Vec::new(), answer: None };
@@ -284,9 +362,9 @@ mod tests {
     #[test]
     fn removing_a_running_health_check_frees_its_socket() {
         let (now, mut schedule) = (Instant::now(), Schedule::default());
-        let check = |id| (id, TargetCheck { address: HOST, check: Check::Tcp { port: 80 } });
+        let check = |id| (id, TargetCheck::new(HOST, Check::Tcp { port: 80 }.into()));
         schedule.set_checks(now, [0, 1, 2].map(check).into(), 2);
-        let later = now + CHECK_INTERVAL;
+        let later = now + RETRY_INTERVAL;
         let started = [(); 3].map(|()| schedule.start_next(later).map(|(id, _)| id));
         assert_eq!(started, [Some(0), Some(1), None]);
         schedule.set_checks(later, [1, 2].map(check).into(), 2);

@@ -1,11 +1,12 @@
 //! Tests of the health checks against mock servers on the loopback interface.
 
-use super::http::StatusParser;
-use super::monitor::{FAILURES, HealthDebouncer, TargetMonitor};
+use super::body::BODY_BYTES_MAX;
+use super::http::ResponseParser;
+use super::monitor::{REASON_BYTES_MAX, reason};
 use super::probe::{Failure, IO_TIMEOUT, Probe};
 use super::*;
 use holdfast_ipsec::ServiceId;
-use holdfast_member::Backend;
+use holdfast_member::{Backend, Check, CheckTiming, HttpCheck, ServicePolicy};
 use mio::{Events, Poll, Token};
 use rustix::io::Errno;
 use rustls::crypto::ring;
@@ -18,7 +19,7 @@ use std::time::Duration;
 /// Runs one health check to its end.
 fn run_check(own: Ipv4Addr, address: Ipv4Addr, check: &Check) -> Result<(), Failure> {
     let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(1));
-    let check = TargetCheck { address, check: check.clone() };
+    let check = TargetCheck::new(address, check.clone().into());
     let mut probe = Probe::start(own, &check, poll.registry(), Token(0), Instant::now())?;
     loop {
         let left = probe.deadline().saturating_duration_since(Instant::now());
@@ -31,20 +32,59 @@ fn run_check(own: Ipv4Addr, address: Ipv4Addr, check: &Check) -> Result<(), Fail
 
 const HERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
+fn page(port: u16) -> Check {
+    Check::Http(HttpCheck::new(port, "/"))
+}
+
+/// Returns the verdict that a monitor reports after each result, or `.` for none. A `+` is a pass,
+/// and a letter is the reason of a failure.
+fn verdicts(mut monitor: TargetMonitor, results: &str) -> String {
+    let verdict = |result: char| {
+        let failure = Failure::Target(io::Error::other(result.to_string()));
+        let mut reported = ".".to_owned();
+        monitor.record(if result == '+' { Ok(()) } else { Err(failure) }, |report| {
+            if let CheckReport::Verdict(verdict) = report {
+                reported = verdict.err().unwrap_or_else(|| "+".into());
+            }
+        });
+        reported
+    };
+    results.chars().map(verdict).collect()
+}
+
 #[test]
 fn target_health_changes_only_after_consecutive_results_or_a_first_success() {
-    let mut debouncer = HealthDebouncer::default();
-    let answers = [true, false, false, true, false, false, false, true, false, true, true];
-    let reported: Vec<_> =
-        answers.map(|served| debouncer.record(served)).into_iter().enumerate().collect();
-    let reported: Vec<_> =
-        reported.into_iter().filter_map(|(at, reports)| Some((at, reports?))).collect();
-    assert_eq!(reported, [(0, true), (6, false), (10, true)]);
-    let mut debouncer = HealthDebouncer::default();
-    assert_eq!(
-        [false, false, false].map(|served| debouncer.record(served)),
-        [None, None, Some(false)]
-    );
+    let usual = CheckTiming::default();
+    for (timing, results, expected) in [
+        (usual, "+aa+aaa+a++", "+.....a...+"),
+        (usual, "abaabb", "..a.b."),
+        (CheckTiming { fall: 1, rise: 4, ..usual }, "+a+++a++++", "+a.......+"),
+    ] {
+        assert_eq!(verdicts(TargetMonitor::new(timing, false), results), expected);
+    }
+}
+
+#[test]
+fn target_keeps_its_health_after_changes_of_its_check_until_a_threshold_is_reached() {
+    for (before, results, expected) in [(Ok(()), "aaa", "..a"), (Err("a".into()), "+a++", "...+")] {
+        let (mut checker, _) = checker(None);
+        checker.set_targets(&[target(1, page(80))], &[]);
+        checker.receive(Message::Report(0, CheckReport::Verdict(before.clone())));
+        assert_eq!(checker.poll(), Some((TargetId(1), before)));
+
+        for port in [81, 82] {
+            checker.set_targets(&[target(1, page(port))], &[]);
+            assert_eq!(checker.poll(), None);
+        }
+        let (_, monitor) = checker.checks[&2].job();
+        assert_eq!(verdicts(monitor, results), expected);
+    }
+}
+
+#[test]
+fn reason_of_a_failed_check_is_one_short_printable_line() {
+    let said = reason(&io::Error::other("a\x1b[2J\n\u{202e}".repeat(100)));
+    assert!(said.starts_with("a?[2J??a") && said.len() == REASON_BYTES_MAX, "{said}");
 }
 
 /// Starts a mock backend server that answers one connection with `answer`, and returns the
@@ -60,8 +100,8 @@ fn serve(answer: &'static str) -> u16 {
     port
 }
 
-/// Starts a mock backend server that serves one TLS handshake of `version` with a certificate for
-/// `names`, and returns its port.
+/// Starts a mock backend server that serves one TLS connection of `version` with a certificate for
+/// `names`, and returns its port. Its long page ends with the server name and the request.
 fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
     let created = rcgen::generate_simple_self_signed(names).unwrap();
@@ -76,8 +116,14 @@ fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion)
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        let mut tls = rustls::ServerConnection::new(Arc::new(config)).unwrap();
-        while tls.is_handshaking() && tls.complete_io(&mut stream).is_ok() {}
+        let mut server = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+        let mut tls = rustls::Stream::new(&mut server, &mut stream);
+        let mut request = [0; 1_024];
+        let Ok(length) = tls.read(&mut request) else { return };
+
+        let name = tls.conn.server_name().unwrap_or("no name");
+        let page = format!("HTTP/1.1 200 OK\r\n\r\n{name:>40000} ");
+        let _answered = tls.write_all(&[page.as_bytes(), &request[..length]].concat());
     });
     port
 }
@@ -99,9 +145,118 @@ fn tls_health_check_passes_only_if_the_certificate_matches_the_name() {
 }
 
 #[test]
-fn http_health_check_names_every_port_but_80_in_its_host_header() {
-    for (port, host) in [(80, "127.0.0.1"), (443, "127.0.0.1:443"), (8_080, "127.0.0.1:8080")] {
-        let request = String::from_utf8(http::request((HERE, port).into(), None, "/")).unwrap();
+fn https_health_check_sends_its_name_accepts_any_certificate_and_reads_the_page() {
+    let https = |port, host: Option<&str>, text: &str| {
+        let (host, text) = (host.map(str::to_owned), Some(text.to_owned()));
+        failure_of(&Check::Http(HttpCheck {
+            uses_tls: true,
+            host,
+            text,
+            ..HttpCheck::new(port, "/up")
+        }))
+    };
+    for version in rustls::ALL_VERSIONS {
+        for (host, text, failure) in [
+            (Some("a.example"), "a.example GET /up HTTP/1.1\r\nHost: a.example:", None),
+            (None, "no name GET /up HTTP/1.1\r\nHost: 127.0.0.1:", None),
+            (None, "ready", Some("check_text is not in the response")),
+        ] {
+            let port = serve_tls(&["other.example"], version);
+            assert_eq!(https(port, host, text).as_deref(), failure, "{version:?}, {text}");
+        }
+    }
+
+    for (answer, failure) in [
+        ("HTTP/1.1 400 Bad Request\r\n\r\n", "the response is not TLS"),
+        ("", "connection closed during the TLS handshake"),
+    ] {
+        assert_eq!(https(serve(answer), None, "a").as_deref(), Some(failure));
+    }
+}
+
+#[test]
+fn check_timeout_replaces_the_default_timeouts() {
+    for (timeout_ms, failure) in
+        [(200, "no response within 200ms"), (5_000, "no response within 5s")]
+    {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let timing = CheckTiming { timeout_ms: Some(timeout_ms), ..CheckTiming::default() };
+        let check = TargetCheck {
+            address: HERE,
+            check: page(listener.local_addr().unwrap().port()),
+            timing,
+        };
+        let (poll, start) = (Poll::new().unwrap(), Instant::now());
+        let mut probe = Probe::start(HERE, &check, poll.registry(), Token(0), start).unwrap();
+        let _silent = listener.accept().unwrap();
+
+        let outcomes = [0, timeout_ms - 1, timeout_ms]
+            .map(|ms| probe.advance(start + Duration::from_millis(ms)));
+        let [None, None, Some(Err(Failure::Target(error)))] = &outcomes else {
+            panic!("{outcomes:?}")
+        };
+        assert_eq!(reason(error), failure);
+    }
+}
+
+/// Returns the verdict on a response that arrives in reads of `size` bytes and stays open, for a
+/// check that expects the status 200 or 401 and the text `ready`.
+fn judge(response: &str, size: usize) -> String {
+    let (statuses, text) = (vec![(200, 200), (401, 401)], Some("ready".into()));
+    let mut parser = ResponseParser::new(&HttpCheck { statuses, text, ..HttpCheck::new(80, "/") });
+    for read in format!("HTTP/1.1 {response}").as_bytes().chunks(size) {
+        match parser.parse(read) {
+            Ok(false) => {}
+            Ok(true) => return "passed".into(),
+            Err(error) => return reason(&error),
+        }
+    }
+    "waiting".into()
+}
+
+#[test]
+fn expected_status_and_text_are_judged_alike_wherever_the_response_is_split() {
+    const MISSING: &str = "check_text is not in the response";
+    let chunked =
+        |body| format!("200 OK\r\nContent-Length: 1\r\ntransfer-encoding: Chunked\r\n\r\n{body}");
+    for (response, expected) in [
+        ("401 No\n\nrereadready".into(), "passed"),
+        ("302 Found\r\n\r\nready".into(), "HTTP status 302"),
+        ("103 Hints\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nready".into(), "passed"),
+        ("200 ready\r\nState: ready\r\n\r\nREADY".into(), "waiting"),
+        ("200 OK\r\nContent-Length: 4\r\n\r\nready".into(), MISSING),
+        ("200 OK\r\nContent-Length: 0\r\n\r\n".into(), MISSING),
+        (chunked("A\r\n01234567re\r\n1;a=b\r\na\r\n2\r\ndy"), "passed"),
+        (chunked("1;ready\r\na\r\n0\r\nState: ready\r\n\r\n"), MISSING),
+        (chunked("ffffffffffffffff\r\na"), "waiting"),
+        (chunked("ready\r\n"), "the response has an invalid chunk"),
+    ] {
+        for size in 1..response.len() + 10 {
+            assert_eq!(judge(&response, size), expected, "{response:?} in reads of {size}");
+        }
+    }
+}
+
+#[test]
+fn search_for_the_expected_text_is_bounded() {
+    let filler = "a".repeat(BODY_BYTES_MAX - "ready".len());
+    for (start, expected) in [
+        ("\r\n", "passed"),
+        ("\r\na", "check_text is not in the first 64 KiB"),
+        ("Cookie: ", "the response's headers are too long"),
+        ("Transfer-Encoding: chunked\r\n\r\n1;", "the response has an invalid chunk"),
+    ] {
+        assert_eq!(judge(&format!("200 OK\r\n{start}{filler}ready"), 2_000), expected);
+    }
+}
+
+#[test]
+fn http_health_check_names_every_port_but_the_default_in_its_host_header() {
+    for (uses_tls, port, host) in
+        [(false, 80, "a"), (false, 443, "a:443"), (true, 443, "a"), (true, 80, "a:80")]
+    {
+        let check = HttpCheck { uses_tls, ..HttpCheck::new(port, "/") };
+        let request = String::from_utf8(http::request(&check, "a")).unwrap();
         assert!(request.contains(&format!("\r\nHost: {host}\r\n")), "{request}");
     }
 }
@@ -119,7 +274,8 @@ fn http_health_check_with_a_host_name_reaches_that_virtual_server() {
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
             }
         });
-        let check = Check::Http { port, path: "/".into(), host: host.map(str::to_owned) };
+        let check =
+            Check::Http(HttpCheck { host: host.map(str::to_owned), ..HttpCheck::new(port, "/") });
         assert_eq!(run_check(HERE, HERE, &check).is_ok(), is_healthy, "{host:?}");
     }
 }
@@ -139,7 +295,7 @@ fn http_health_check_passes_only_on_a_final_2xx_or_3xx_status() {
         ("SSH-2.0-OpenSSH_9.2p1\r\n", false),
         ("", false),
     ] {
-        let check = Check::Http { port: serve(answer), path: "/health".into(), host: None };
+        let check = page(serve(answer));
         assert_eq!(run_check(HERE, HERE, &check).is_ok(), is_healthy, "{answer:?}");
     }
     // Keep the port bound, or the check could get it as its source port and connect to itself.
@@ -155,26 +311,30 @@ fn http_health_check_passes_only_on_a_final_2xx_or_3xx_status() {
 
 #[test]
 fn http_health_check_skips_1xx_responses_only_up_to_a_size_limit() {
-    for (count, status) in [(10, Some(200)), (10_000, None)] {
+    for (count, passes) in [(10, Some(true)), (10_000, None)] {
         let answer = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(count) + "HTTP/1.1 200 OK";
-        assert_eq!(StatusParser::default().parse(answer.as_bytes()).ok().flatten(), status);
+        assert_eq!(
+            ResponseParser::new(&HttpCheck::new(80, "/")).parse(answer.as_bytes()).ok(),
+            passes
+        );
     }
 }
 
 #[test]
 fn local_health_check_failure_is_reported_and_does_not_mark_the_target_down() {
     for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS] {
-        let (mut watch, mut reports) = (TargetMonitor::default(), Vec::new());
+        let timing = CheckTiming::default();
+        let (mut watch, mut reports) = (TargetMonitor::new(timing, false), Vec::new());
         let mut hear = |errno: Option<Errno>| {
             let outcome = errno.map_or(Ok(()), |it| Err(io::Error::from(it).into()));
             watch.record(outcome, |it| reports.push(it));
         };
         hear(None);
-        (0..2 * FAILURES).for_each(|_| hear(Some(errno)));
+        (0..2 * timing.fall).for_each(|_| hear(Some(errno)));
         hear(None);
-        (0..FAILURES).for_each(|_| hear(Some(Errno::CONNREFUSED)));
+        (0..timing.fall).for_each(|_| hear(Some(Errno::CONNREFUSED)));
         let fault = CheckReport::LocalFault(Some(io::Error::from(errno).to_string()));
-        let refused = io::Error::from(Errno::CONNREFUSED).to_string();
+        let refused = "connection refused".to_owned();
         let well = || CheckReport::LocalFault(None);
         assert_eq!(
             reports,
@@ -201,7 +361,7 @@ fn target(id: u64, check: Check) -> TargetConfig {
         follows_load: false,
         grace_period_ms: 0,
         member: None,
-        check: Some(check),
+        check: Some(check.into()),
         slow_start_ms: 0,
     }
 }
@@ -255,7 +415,7 @@ fn failed_health_check_thread_is_reported_as_a_local_fault_and_restarted() {
         assert!(checker.local_fault().unwrap().contains(reason));
         checker.spawn = working;
         checker.thread = CheckThread::Failed(Instant::now());
-        assert_eq!(next_finding(&mut checker, wait), (TargetId(1), true));
+        assert_eq!(next_finding(&mut checker, wait), (TargetId(1), Ok(())));
         assert_eq!(checker.local_fault(), None);
     }
 }
@@ -263,7 +423,6 @@ fn failed_health_check_thread_is_reported_as_a_local_fault_and_restarted() {
 #[test]
 fn hung_health_check_does_not_delay_the_check_of_another_target() {
     let silent = TcpListener::bind((HERE, 0)).unwrap();
-    let page = |port| Check::Http { port, path: "/".into(), host: None };
     let (mut checker, wait) = checker(Some(HERE));
     checker.set_targets(
         &[
@@ -272,7 +431,7 @@ fn hung_health_check_does_not_delay_the_check_of_another_target() {
         ],
         &[],
     );
-    assert_eq!(next_finding(&mut checker, wait), (TargetId(2), true));
+    assert_eq!(next_finding(&mut checker, wait), (TargetId(2), Ok(())));
     assert_eq!(checker.local_fault(), None);
 }
 
@@ -288,7 +447,7 @@ fn health_check_of_a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
             thread::sleep(IO_TIMEOUT / 4);
         }
     });
-    let answer = run_check(HERE, HERE, &Check::Http { port, path: "/".into(), host: None });
+    let answer = run_check(HERE, HERE, &page(port));
     let Err(Failure::Target(error)) = answer else { panic!("{answer:?}") };
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }
@@ -296,10 +455,10 @@ fn health_check_of_a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
 #[test]
 fn http_status_is_found_wherever_the_response_is_split() {
     let answer = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 204";
-    for at in 0..answer.len() {
-        let mut parser = StatusParser::default();
+    for at in 1..answer.len() {
+        let mut parser = ResponseParser::new(&HttpCheck::new(80, "/"));
         let found = [&answer[..at], &answer[at..]].map(|part| parser.parse(part).unwrap());
-        assert_eq!(found, [None, Some(204)], "{at}");
+        assert_eq!(found, [false, true], "{at}");
     }
 }
 
@@ -359,7 +518,7 @@ fn unanswered_udp_health_check_passes_only_if_no_expected_answer_is_configured()
         (Check::Dns { port, name: "example.org".into() }, false),
     ] {
         let (poll, now) = (Poll::new().unwrap(), Instant::now());
-        let check = TargetCheck { address: HERE, check };
+        let check = TargetCheck::new(HERE, check.into());
         let mut probe = Probe::start(HERE, &check, poll.registry(), Token(0), now).unwrap();
         assert!(probe.advance(now + IO_TIMEOUT / 2).is_none());
         assert_eq!(probe.advance(now + IO_TIMEOUT).unwrap().is_ok(), passes, "{check:?}");
@@ -394,28 +553,28 @@ fn service(id: u64, check: Check) -> ServiceConfig {
         ports: Vec::new(),
         target_port: None,
         backends: vec![backend],
-        check: Some(check),
+        check: Some(check.into()),
         affinity: holdfast_datapath::Affinity::default(),
+        policy: ServicePolicy::default(),
     }
 }
 
 #[test]
 fn identical_health_checks_run_once_and_report_under_each_backend_id() {
     // The server answers only one request.
-    let check =
-        Check::Http { port: serve("HTTP/1.1 200 OK\r\n\r\n"), path: "/".into(), host: None };
+    let check = page(serve("HTTP/1.1 200 OK\r\n\r\n"));
     let targets = [target(1, check.clone())];
     let services: Vec<_> = (1..=40).map(|id| service(id, check.clone())).collect();
     let (mut checker, wait) = checker(Some(HERE));
     checker.set_targets(&targets, &services[..1]);
-    assert_eq!(next_finding(&mut checker, &wait), (TargetId(1), true));
-    assert_eq!(next_finding(&mut checker, &wait), (services[0].backends[0].id, true));
+    assert_eq!(next_finding(&mut checker, &wait), (TargetId(1), Ok(())));
+    assert_eq!(next_finding(&mut checker, &wait), (services[0].backends[0].id, Ok(())));
     assert_eq!(checker.poll(), None);
 
     // Services that are added later get the known result, in turns of bounded length.
     checker.set_targets(&targets, &services);
     let turns = [(); 2].map(|()| std::iter::from_fn(|| checker.poll()).collect::<Vec<_>>());
-    let expected: Vec<_> = services[1..].iter().map(|it| (it.backends[0].id, true)).collect();
+    let expected: Vec<_> = services[1..].iter().map(|it| (it.backends[0].id, Ok(()))).collect();
     assert_eq!((turns[0].len(), turns.concat()), (RESULTS_PER_TURN, expected));
 }
 
@@ -429,6 +588,9 @@ fn target_can_pass_the_health_check_of_one_service_and_fail_that_of_another() {
     let (mut checker, wait) = checker(Some(HERE));
     let unchecked = TargetConfig { check: None, ..target(1, Check::Tcp { port: 1 }) };
     checker.set_targets(&[unchecked], &services);
-    assert_eq!(next_finding(&mut checker, &wait), (services[0].backends[0].id, true));
-    assert_eq!(next_finding(&mut checker, &wait), (services[1].backends[0].id, false));
+    assert_eq!(next_finding(&mut checker, &wait), (services[0].backends[0].id, Ok(())));
+    assert_eq!(
+        next_finding(&mut checker, &wait),
+        (services[1].backends[0].id, Err("connection refused".into()))
+    );
 }

@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = ACCOUNTS;
+pub const LEVEL: u32 = SERVERS;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -58,6 +58,10 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (
             ACCOUNTS,
             "disabled entries, expiring users, hashed passwords, allow lists in both directions",
+        ),
+        (
+            SERVERS,
+            "HTTPS checks, more options for checks and services, shared target ports, NAT ports for each site, replicated connection states",
         ),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
@@ -197,3 +201,8 @@ pub const HISTORY: u32 = 31;
 /// The cluster feature level that introduces disabled connections and users, expiring users, hashed
 /// passwords, allow lists in both directions, and answers from any full member.
 pub const ACCOUNTS: u32 = 32;
+
+/// The cluster feature level that introduces HTTPS checks, the timing and the expected response of a
+/// health check, a service's own failure policy, NAT ports that belong to a site, and the records
+/// of each connection's state and each session's last packet.
+pub const SERVERS: u32 = 33;

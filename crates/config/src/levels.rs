@@ -47,9 +47,26 @@ fn value_above(level: u32, option: &Declaration, value: &Statement<'_>) -> Optio
 mod tests {
     use super::*;
     use holdfast_cluster::level::{
-        ACCESS_RULES, CONTAINMENT, HORIZON_KINDS, LARGE_GRANTS, MARKS, NAT, ROUTING,
-        SAFE_OPERATIONS, SERVICES, SHARDS, STRICT_ACCESS,
+        ACCESS_RULES, ACCOUNTS, CONTAINMENT, HORIZON_KINDS, LARGE_GRANTS, MARKS, NAT, ROUTING,
+        SAFE_OPERATIONS, SERVERS, SERVICES, SHARDS, STRICT_ACCESS,
     };
+
+    #[test]
+    fn https_checks_check_options_and_service_policies_need_their_feature_level() {
+        let of_checks = "check='https:443' check_status='200' check_text='a' check_timeout_ms=100 \
+                         check_interval_ms=100 check_fall=1 check_rise=1";
+        let policies =
+            "fail_open=true min_healthy=1 reset_on_failure=true avoid_silent_targets=true";
+        for (name, all) in
+            [("target.a", of_checks), ("service.a", of_checks), ("service.a", policies)]
+        {
+            for text in all.split(' ') {
+                let needed = |level| option_above(level, name, text.as_bytes()).map(|it| it.1);
+                assert_eq!((needed(ACCOUNTS), needed(SERVERS)), (Some(SERVERS), None), "{text}");
+            }
+            assert_eq!(option_above(ACCOUNTS, name, b"check = 'http:80/https:'"), None);
+        }
+    }
 
     #[test]
     fn nat_options_need_their_feature_level() {

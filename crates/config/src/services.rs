@@ -7,11 +7,11 @@ pub(super) use conflicts::check;
 use super::protocols::{WITH_PORTS, port_range, protocol};
 use super::read::{At, Section, flag, integer, list, parsed, text, word};
 use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets};
-use super::{Addresses, target_id};
+use super::{Addresses, health_checks, target_id};
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
 use holdfast_member::limits::{BACKENDS_MAX, SERVICES_MAX};
-use holdfast_member::{Backend, ServiceConfig, TargetConfig};
+use holdfast_member::{Backend, ServiceConfig, ServicePolicy, TargetConfig};
 use holdfast_options::daemon as options;
 use holdfast_packet::ipv4::PROTOCOL_ICMP;
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
@@ -115,8 +115,14 @@ fn service(
         s.optional(options::service::PORTS, short_list(|it| port_range(&number_or_text(it)?)));
     let target_port = s.optional_number::<u16>(options::service::TARGET_PORT);
     let listed = s.required(options::service::TARGETS, list(listed_target));
-    let check =
-        crate::health_checks::read(&s, options::service::CHECK, options::service::CHECK_HOST);
+    let check = health_checks::read(&s, &health_checks::OF_SERVICE);
+    let min_healthy = s.optional_number::<u32>(options::service::MIN_HEALTHY);
+    let policy = ServicePolicy {
+        fail_open: s.optional(options::service::FAIL_OPEN, flag).map(|at| at.value),
+        min_healthy: min_healthy.as_ref().map(|at| at.value),
+        reset_on_failure: s.flag(options::service::RESET_ON_FAILURE),
+        avoid_silent_targets: s.flag(options::service::AVOID_SILENT_TARGETS),
+    };
     let affinity = s.or(options::service::AFFINITY, defaults.affinity, word(AFFINITIES)).value;
     // A default in place of an invalid list would cause errors about overlaps that do not exist.
     let is_invalid = s.has(options::service::ADDRESSES) && addresses.is_none()
@@ -163,7 +169,15 @@ fn service(
     let At { value: listed, offset } = listed.filter(|_| defaults.targets.is_some())?;
     if listed.is_empty() {
         problem(offset, "has no targets", "list at least one target, or remove the service");
+    } else if let Some(needed) = min_healthy.filter(|at| at.value as usize > listed.len()) {
+        let what = format!(
+            "needs {} healthy targets, but lists {} (see min_healthy)",
+            needed.value,
+            listed.len()
+        );
+        problem(needed.offset, &what, "lower min_healthy, or list more targets");
     }
+
     let mut seen = BTreeSet::new();
     let mut backends = Vec::new();
     for Listed { name, weight, is_backup } in &listed {
@@ -198,6 +212,7 @@ fn service(
         backends,
         check,
         affinity,
+        policy,
     })
 }
 

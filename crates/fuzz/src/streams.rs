@@ -5,9 +5,10 @@ use crate::protobuf;
 use holdfast::common::agent_protocol::FromTarget;
 use holdfast::common::joining::{self, token::Token};
 use holdfast::common::transport::{frame::Assembler, greeting::Greeting};
-use holdfast::daemon::health_checks::{dns, http::StatusParser};
+use holdfast::daemon::health_checks::{dns, http::ResponseParser};
 use holdfast::services::exporter::http::{HttpResponse, Policy, read_head};
 use holdfast_api::{FrameReader, Request};
+use holdfast_member::HttpCheck;
 use prost::Message;
 
 fn framed(message: &[u8]) -> Vec<u8> {
@@ -19,11 +20,16 @@ pub(crate) fn health_checks(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let interim =
         input.vary(b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n").repeat(input.below(40));
-    let response = [interim, input.vary(b"HTTP/1.1 200 OK\r\nServer: a\r\n\r\n")].concat();
-    let mut parser = StatusParser::default();
-    let mut reads = response.chunks(1 + response.len() / 32 + input.below(2_048));
-    if let Some(Ok(status)) = reads.find_map(|read| parser.parse(read).transpose()) {
-        assert!(!matches!(status, 100 | 102..200), "an interim status ended the check");
+    let framing = input.pick(&["Server: a", "Content-Length: 9", "Transfer-Encoding: chunked"]);
+    let last = format!("HTTP/1.1 200 OK\r\n{framing}\r\n\r\n1;a\r\nu\r\n3\r\npup\r\n0\r\n\r\n");
+    let response = [interim, input.vary(last.as_bytes())].concat();
+    let text = (input.below(2) == 0).then(|| "up".to_owned());
+    let check = HttpCheck { statuses: vec![(102, 200)], text, ..HttpCheck::new(80, "/") };
+    let mut parser = ResponseParser::new(&check);
+    let reads = response.chunks(1 + response.len() / 32 + input.below(2_048));
+    let verdict = reads.map(|read| parser.parse(read).ok()).find(|it| *it != Some(false));
+    if verdict == Some(Some(true)) {
+        assert!(response.windows(3).any(|it| it == b"200"), "an interim status ended the check");
     }
 
     let query = dns::query([1, 2], "example.org");

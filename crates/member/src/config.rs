@@ -1,16 +1,18 @@
 //! The configuration that a member is started with.
 
 mod bgp;
+mod check;
 mod connection;
 mod nat;
 mod probes;
 mod service;
 
 pub use bgp::{BgpConfig, InsideNeighbor};
+pub use check::{Check, CheckTiming, HealthCheck, HttpCheck};
 pub use connection::{BgpPeering, Connection, SourceNat};
 pub use nat::NatConfig;
 pub use probes::Probes;
-pub use service::{Backend, ServiceConfig};
+pub use service::{Backend, ServiceConfig, ServicePolicy};
 
 use crate::sas::volume::VolumeLifetime;
 use crate::settings::prepare::Lookups;
@@ -607,56 +609,13 @@ pub struct TargetConfig {
     /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,
     /// The health check that members run against the target.
-    pub check: Option<Check>,
+    pub check: Option<HealthCheck>,
     /// The slow-start period. A target that becomes healthy gets a quarter of its share of new
     /// flows at once, and its full share after this time.
     pub slow_start_ms: u64,
     /// Whether the target gets flows of the default service, that is, flows to that service's
     /// addresses that no named service matches.
     pub in_default_service: bool,
-}
-
-/// An active health check of a target.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Check {
-    /// A health check in which the target must accept a TCP connection.
-    Tcp {
-        /// The TCP port that the target's health check connects to.
-        port: u16,
-    },
-    /// The target must answer an HTTP request with a status from 200 to 399.
-    Http {
-        /// The TCP port that the HTTP health check connects to.
-        port: u16,
-        /// The URL path that the HTTP health check requests.
-        path: String,
-        /// The name in the request's Host header; `None` for the target's address.
-        host: Option<String>,
-    },
-    /// The target must complete a TLS handshake with a certificate for the given name.
-    Tls {
-        /// The TCP port that the TLS health check connects to.
-        port: u16,
-        /// The name that the TLS health check expects in the target's certificate.
-        name: String,
-    },
-    /// The target must answer a DNS query over UDP with the response code NOERROR.
-    Dns {
-        /// The UDP port that the DNS health check's query is sent to.
-        port: u16,
-        /// The domain name whose A record is requested.
-        name: String,
-    },
-    /// The target must not answer a UDP datagram with an ICMP error.
-    Udp {
-        /// The UDP port that the health check's datagram is sent to.
-        port: u16,
-        /// The payload of the UDP health check's datagram, which may be empty.
-        payload: Vec<u8>,
-        /// The bytes with which the target's answer to a UDP health check must start; `None` if it
-        /// need not answer.
-        answer: Option<Vec<u8>>,
-    },
 }
 
 impl TargetConfig {

@@ -63,9 +63,9 @@ pub(crate) struct Succession {
     /// Whether the forwarding tables were built and the neighbours resolved at some time since
     /// startup, as a takeover requires. SA readiness is checked separately each time.
     warm: bool,
-    /// The time until which this member may wait for its first health check results before it
-    /// reports itself ready to take over.
-    first_checks_until: Nanos,
+    /// The time since which this member may wait for its first health check results before it
+    /// reports itself ready to take over, or `None` once the wait has ended for good.
+    first_checks_since: Option<Nanos>,
     awaits_checks: bool,
     /// Whether an owner (active node) has sent this member its list of network neighbours.
     has_neighbour_list: bool,
@@ -113,7 +113,7 @@ impl Succession {
             relaying_since: None,
             quarantine_until: now.plus_ns(config.timing.promise_ns()),
             warm: false,
-            first_checks_until: now.plus_ms(limits::FIRST_CHECKS_MS),
+            first_checks_since: Some(now),
             awaits_checks: false,
             has_neighbour_list: false,
             fitness_sent: None,
@@ -526,7 +526,7 @@ impl Member {
                 && self.tables.is_published()
                 && (knows_neighbours || expects_no_list);
         }
-        self.succession.review_first_checks(&self.cx, &self.targets, now);
+        self.succession.review_first_checks(&self.cx, &self.targets, &self.tables.balancer, now);
         let fitness = self.own_fitness();
         if now < self.succession.next_status && self.succession.fitness_sent == Some(fitness) {
             return;
@@ -647,11 +647,20 @@ impl Member {
             }
             Some(MemberMessage::NatMappings(batch)) => self.nat.on_batch(&self.cx, from, batch),
             Some(MemberMessage::NatAck(ack)) => self.nat.on_ack(&self.cx, from, ack),
+            Some(MemberMessage::AskOpenFlows(request)) => {
+                self.targets.on_ask_open_flows(&mut self.cx, now, from, &request)
+            }
+            Some(MemberMessage::OpenFlows(part)) => {
+                self.targets.on_open_flows(&mut self.cx, &mut self.tables, now, from, &part)
+            }
             Some(MemberMessage::AskPlacements(request)) => {
                 self.targets.on_ask_placements(&mut self.cx, now, from, &request)
             }
             Some(MemberMessage::Placements(part)) => {
                 self.targets.on_placements(&mut self.cx, &self.tables, now, from, part)
+            }
+            Some(MemberMessage::Silence(report)) => {
+                self.targets.on_silence_report(&self.cx, &mut self.tables, now, from, report);
             }
             Some(MemberMessage::SettingsOrder { number, order }) => {
                 self.settings.on_forwarded(&mut self.cx, now, from, number, &order);

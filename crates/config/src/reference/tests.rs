@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// A member's configuration file with only the required options of each section.
-/// [`Chapter::parse_with`] adds the certificates.
+/// A member's configuration file with only the required options of each section, and the health
+/// checks that other options need. [`Chapter::parse_with`] adds the certificates.
 const DAEMON: &str = r#"
 member = { id = 1, data_dir = "data" }
 cluster = { ca = "ca", certificate = "pem", key = "key", member = [{ id = 1, address = "10.99.0.1:7000" }] }
@@ -32,8 +32,8 @@ connection = [{ name = "a", psk = "hush", remote_ts = ["10.77.0.0/16"] }]
 user = [{ name = "a", password = "hush" }]
 group = [{ name = "a", certificate_names = ["*.example.org"] }]
 radius = [{ name = "a", address = "10.99.0.20", secret = "hush" }]
-target = [{ name = "a", address = "192.0.2.11" }]
-service = [{ name = "a", targets = ["a"] }]
+target = [{ name = "a", address = "192.0.2.11", check = "http:80" }]
+service = [{ name = "a", targets = ["a"], check = "http:80" }]
 targets = { listen = "10.99.0.1:7001" }
 log = {}
 [addresses]

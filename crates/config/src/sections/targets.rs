@@ -3,7 +3,7 @@
 use super::ANY_ADDRESS;
 use crate::machine::Machine;
 use crate::read::{Section, flag, list, parsed, text};
-use crate::target_id;
+use crate::{health_checks, target_id};
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_member::{Delivery, TargetConfig};
 use holdfast_options::daemon as options;
@@ -19,7 +19,7 @@ pub(super) fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let follows_load = s.flag(options::target::WEIGHT_BY_LOAD);
     let grace_period_s: u32 = s.number(options::target::GRACE_PERIOD_S).value;
     let member = s.optional_number(options::target::MEMBER).map(|at| at.value);
-    let check = crate::health_checks::read(&s, options::target::CHECK, options::target::CHECK_HOST);
+    let check = health_checks::read(&s, &health_checks::OF_TARGET);
     let in_default_service = s.or(options::target::DEFAULT_SERVICE, true, flag).value;
     let slow_start_s: u32 = s.number(options::target::SLOW_START_S).value;
     s.finish();

@@ -256,11 +256,16 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         refuse(target.check.is_some(), *offset, &format!("target {name:?}: a health check"));
     }
     for (service, offset) in traffic.services.iter().zip(&places.services) {
-        refuse(
-            service.check.is_some(),
-            *offset,
-            &format!("service {:?}: a health check", service.name),
-        );
+        let policy = service.policy;
+        for (is_used, feature) in [
+            (service.check.is_some(), "a health check"),
+            (policy.fail_open.is_some(), "fail_open"),
+            (policy.min_healthy.is_some(), "min_healthy"),
+            (policy.reset_on_failure, "reset_on_failure"),
+            (policy.avoid_silent_targets, "avoid_silent_targets"),
+        ] {
+            refuse(is_used, *offset, &format!("service {:?}: {feature}", service.name));
+        }
     }
 }
 

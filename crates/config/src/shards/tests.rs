@@ -111,6 +111,10 @@ fn every_shard_reports_the_same_conflict_with_its_place_and_a_fix() {
         (edited("10.99.0.3:7000", "10.99.0.3:65530"), "too high or already used"),
         (after("[addresses]\n", "virtual_router_id = 254"), "would exceed 255"),
         (file(3) + "[targets]\nlisten = '127.0.0.1:7001'\n", "more than one shard"),
+        (
+            file(3) + "[[service]]\nname = 'a'\ntargets = ['web1']\navoid_silent_targets = true\n",
+            "avoid_silent_targets cannot be used",
+        ),
     ] {
         let problems = parse(&text, 0).expect_err(expected);
         let found = problems.iter().find(|it| it.what.contains(expected));

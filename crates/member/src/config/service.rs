@@ -1,6 +1,6 @@
 //! The configuration of a named service: the traffic that it gets and the targets that serve it.
 
-use super::Check;
+use super::HealthCheck;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::ServiceId;
@@ -24,9 +24,25 @@ pub struct ServiceConfig {
     /// The service's targets.
     pub backends: Vec<Backend>,
     /// The health check that decides whether a target is healthy for this service.
-    pub check: Option<Check>,
+    pub check: Option<HealthCheck>,
     /// The affinity by which the service's new flows are balanced.
     pub affinity: Affinity,
+    /// The service's reaction to failed targets.
+    pub policy: ServicePolicy,
+}
+
+/// A service's reaction to failed targets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ServicePolicy {
+    /// Whether new flows go to unhealthy targets while none is healthy; `None` to follow
+    /// `tunnel.fail_open`.
+    pub fail_open: Option<bool>,
+    /// The number of healthy targets that the service needs; `None` if it needs all of them.
+    pub min_healthy: Option<u32>,
+    /// Whether a target's TCP connections are reset when it fails a health check.
+    pub reset_on_failure: bool,
+    /// Whether new flows avoid a target that answers no TCP handshakes.
+    pub avoid_silent_targets: bool,
 }
 
 /// One target in one named service.

@@ -25,11 +25,12 @@ mod size_test;
 mod track;
 
 use super::Succession;
-use crate::config::{MemberConfig, TargetConfig};
+use crate::config::{CheckTiming, HealthCheck, MemberConfig, TargetConfig};
 use crate::context::{Context, Outputs};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::networks::Networks;
+use crate::networks::balancing::Balancer;
 use crate::succession::other_members::OtherMembers;
 use crate::targets::Targets;
 use crate::targets::agents::AgentReport;
@@ -98,9 +99,9 @@ pub(crate) struct Health {
     schedule: Schedule,
     writes: Lag,
     leading: Leading,
-    /// The number of consecutive health evaluations in which every target failed its check on this
-    /// member while one passed on another member.
-    checks_differ: u32,
+    /// While every target fails its check on this member and one passes on another member, the
+    /// number of health evaluations until that is a fault.
+    checks_differ: Option<u64>,
     /// Whether a target's agent is connected to another member and not to this member.
     lacks_agent: bool,
     lacks_log_key: bool,
@@ -134,7 +135,7 @@ impl Health {
             schedule: Schedule::new(config.timing, seed),
             writes: Lag::default(),
             leading: Leading::default(),
-            checks_differ: 0,
+            checks_differ: None,
             lacks_agent: false,
             lacks_log_key: false,
             stepped_down: None,
@@ -378,8 +379,9 @@ impl Health {
         let all_fail = undrained_targets(cx).next().is_some()
             && check_results(cx, targets, now).all(|serves| serves == Some(false));
         let pass_elsewhere = others.reports(now).any(|(_, it)| it.checks_pass);
-        let differ = &mut self.checks_differ;
-        *differ = if all_fail && pass_elsewhere { differ.saturating_add(1) } else { 0 };
+        self.checks_differ = (all_fail && pass_elsewhere).then(|| {
+            self.checks_differ.unwrap_or_else(|| reviews_until_checks_agree(cx)).saturating_sub(1)
+        });
     }
 
     pub(super) fn update_faults(&mut self, out: &mut Outputs, others: &OtherMembers, now: Nanos) {
@@ -400,7 +402,7 @@ impl Health {
         let is_disk_slow = self.writes.is_slow() || self.resources.idle_disk_stalled;
         faults.set(Fault::Disk, is_disk_slow && !mutated(Mutation::StalledDiskIgnored));
         faults.set(Fault::Bgp, !has_bgp && (self.had_bgp || bgp_elsewhere));
-        let checks_differ = self.checks_differ >= limits::HEALTH_CHECKS_DIFFER_REVIEWS;
+        let checks_differ = self.checks_differ == Some(0);
         faults.set(Fault::Checks, checks_differ || self.resources.checks_impossible);
         faults.set(Fault::Agents, self.lacks_agent);
         faults.set(Fault::NoLogKey, self.lacks_log_key);
@@ -499,16 +501,28 @@ impl Succession {
 
     /// Decides whether this member is not yet ready to take over because a target has no health
     /// check result yet. Such a target counts as healthy, so this member would send connections to
-    /// a target that the owner knows to be down.
-    pub(super) fn review_first_checks(&mut self, cx: &Context, targets: &Targets, now: Nanos) {
-        let Self { health, others, first_checks_until, .. } = self;
+    /// a target that the owner knows to be down. A service that fails closed would have no target.
+    pub(super) fn review_first_checks(
+        &mut self,
+        cx: &Context,
+        targets: &Targets,
+        balancer: &Balancer,
+        now: Nanos,
+    ) {
+        let Self { health, others, first_checks_since: Some(since), .. } = self else { return };
+        let waited_ms = now.ms_since(*since);
+        let of_services = cx.config.services().iter().filter_map(|it| it.check.as_ref());
+        let mut checks = target_checks(cx).chain(of_services);
+        let is_over = waited_ms >= limits::FIRST_CHECKS_MS
+            && checks.all(|it| waited_ms >= it.timing.first_result_ms());
+
         let has_no_result = |target: &TargetConfig| {
             target.check.is_some()
                 && targets.status(now, target.id).is_some_and(|it| it.serves.is_none())
         };
-        let awaits = now < *first_checks_until
+        let awaits = !is_over
             && !health.cannot_run_checks()
-            && undrained_targets(cx).any(has_no_result);
+            && (undrained_targets(cx).any(has_no_result) || balancer.awaits_checks(&cx.config));
         // Serving without results is better than not serving. The wait then ends for good, or two
         // waiting members would keep yielding to each other.
         let is_needed = awaits
@@ -517,8 +531,8 @@ impl Succession {
                     || (others.fitness(now, leader).is_some()
                         && !others.all_fitness(now).any(|(_, it)| it.is_fit()))
             });
-        if is_needed {
-            self.first_checks_until = now;
+        if is_needed || is_over {
+            self.first_checks_since = None;
         }
         self.awaits_checks = awaits && !is_needed;
     }
@@ -528,6 +542,17 @@ impl Succession {
 /// member's own health, because a drained target gets no new connections.
 fn undrained_targets(cx: &Context) -> impl Iterator<Item = &TargetConfig> {
     cx.config.targets().iter().filter(move |it| !cx.replica.state().is_draining(it.id))
+}
+
+fn target_checks(cx: &Context) -> impl Iterator<Item = &HealthCheck> {
+    cx.config.targets().iter().filter_map(|it| it.check.as_ref())
+}
+
+/// Returns the number of health evaluations within which healthy members agree on their targets.
+fn reviews_until_checks_agree(cx: &Context) -> u64 {
+    let skew_ms = target_checks(cx).map(|it| it.timing.skew_ms()).max().unwrap_or(0);
+    let extra_ms = skew_ms.saturating_sub(CheckTiming::default().skew_ms());
+    u64::from(limits::HEALTH_CHECKS_DIFFER_REVIEWS) + extra_ms.div_ceil(limits::STATUS_MESSAGE_MS)
 }
 
 /// Returns what this member's health checks say of each undrained target; `None` where there is no

@@ -1,6 +1,6 @@
 //! The lists of the load balancer.
 
-use super::later::{NAT_DELIVERY, UDP_CHECK};
+use super::later::{HTTPS_CHECK, NAT_DELIVERY, UDP_CHECK};
 
 section! {
     /// Defines a target (backend server) of the load balancer. There can be 512 targets, and a
@@ -39,17 +39,47 @@ section! {
         default: Unset, level: Original, content: Public, access: Neutral, change: Immediate;
 
     /// An active health check that the members run: `"tcp:80"`, `"http:80/health"`,
-    /// `"tls:443/www.example.org"`, `"dns:53/www.example.org"` or `"udp:514"`. It requires an IPv4
-    /// target and, on a DPDK port, `inside.address` and `inside.kernel`.
+    /// `"https:443/health"`, `"tls:443/www.example.org"`, `"dns:53/www.example.org"` or
+    /// `"udp:514"`. It requires an IPv4 target and, on a DPDK port, `inside.address` and
+    /// `inside.kernel`.
     CHECK => name: "check", aliases: &[], kind: Text, values: "", default: Derived("ARP only"),
-        level: Extended(1, &[super::UDP_CHECK]), content: Public, access: Neutral,
-        change: Immediate;
+        level: Extended(1, &[super::UDP_CHECK, super::HTTPS_CHECK]), content: Public,
+        access: Neutral, change: Immediate;
 
-    /// The name that an `http` check sends as `Host`, or the server name of a `tls` check that has
-    /// no name of its own, such as `"tls:443"`.
+    /// The name that an `http` or `https` check sends as `Host` and as the TLS server name (SNI), or
+    /// the server name of a `tls` check that has no name of its own, such as `"tls:443"`.
     CHECK_HOST => name: "check_host", aliases: &[], kind: Text, values: "host name",
         default: Derived("the target's address"), level: Since(20), content: Public,
         access: Neutral, change: Immediate;
+
+    /// The status codes with which an `http` or `https` check passes, as in `"200-299,401"`.
+    CHECK_STATUS => name: "check_status", aliases: &[], kind: Text,
+        values: "codes and ranges from 200 to 599", default: Word("200-399"), level: Since(33),
+        content: Public, access: Neutral, change: Immediate;
+
+    /// Case-sensitive text that an `http` or `https` check must find in the first 64 KiB of the
+    /// body.
+    CHECK_TEXT => name: "check_text", aliases: &[], kind: Text, values: "at most 256 bytes",
+        default: Unset, level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// The time limit for a whole check, including connecting.
+    CHECK_TIMEOUT_MS => name: "check_timeout_ms", aliases: &[], kind: Integer(100, 60_000),
+        values: "", default: Derived("1 s of silence, or 2 s after connecting"), level: Since(33),
+        content: Public, access: Neutral, change: Immediate;
+
+    /// The pause between two checks. The first few checks after a start or a change pause for at
+    /// most a second.
+    CHECK_INTERVAL_MS => name: "check_interval_ms", aliases: &[], kind: Integer(100, 300_000),
+        values: "", default: Number(1_000), level: Since(33), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// The number of failed checks in a row that make a target unhealthy.
+    CHECK_FALL => name: "check_fall", aliases: &[], kind: Integer(1, 100), values: "",
+        default: Number(3), level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// The number of passed checks in a row that make a target healthy again.
+    CHECK_RISE => name: "check_rise", aliases: &[], kind: Integer(1, 100), values: "",
+        default: Number(2), level: Since(33), content: Public, access: Neutral, change: Immediate;
 
     /// Existing flows wait this many seconds for an unresponsive target before they move to another
     /// target.
@@ -100,7 +130,7 @@ section! {
         level: Original, content: Public, access: Destinations, change: Immediate;
 
     /// The port on which the targets listen. It requires a single port in `ports`, and no other
-    /// service may list it at the same address.
+    /// service may use it at the same address, unless all their targets have NAT delivery.
     TARGET_PORT => name: "target_port", aliases: &[], kind: Integer(1, 65_535), values: "",
         default: Derived("the port that the peer used"), level: Original, content: Public,
         access: Destinations, change: Immediate;
@@ -113,13 +143,65 @@ section! {
 
     /// The health check for this service, in the form of `check` in `[[target]]`. A target that
     /// fails it stays in its other services.
-    CHECK => name: "check", aliases: &[], kind: Text, values: "", default: Unset, level: Original,
-        content: Public, access: Neutral, change: Immediate;
+    CHECK => name: "check", aliases: &[], kind: Text, values: "", default: Unset,
+        level: Extended(1, &[super::HTTPS_CHECK]), content: Public, access: Neutral,
+        change: Immediate;
 
-    /// The host name for this service's `http` or `tls` check, like `check_host` in `[[target]]`.
+    /// The host name for this service's check, like `check_host` in `[[target]]`.
     CHECK_HOST => name: "check_host", aliases: &[], kind: Text, values: "host name",
         default: Derived("the target's address"), level: Since(20), content: Public,
         access: Neutral, change: Immediate;
+
+    /// The status codes with which an `http` or `https` check passes, as in `"200-299,401"`.
+    CHECK_STATUS => name: "check_status", aliases: &[], kind: Text,
+        values: "codes and ranges from 200 to 599", default: Word("200-399"), level: Since(33),
+        content: Public, access: Neutral, change: Immediate;
+
+    /// Case-sensitive text that an `http` or `https` check must find in the first 64 KiB of the
+    /// body.
+    CHECK_TEXT => name: "check_text", aliases: &[], kind: Text, values: "at most 256 bytes",
+        default: Unset, level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// The time limit for a whole check, including connecting.
+    CHECK_TIMEOUT_MS => name: "check_timeout_ms", aliases: &[], kind: Integer(100, 60_000),
+        values: "", default: Derived("1 s of silence, or 2 s after connecting"), level: Since(33),
+        content: Public, access: Neutral, change: Immediate;
+
+    /// The pause between two checks. The first few checks after a start or a change pause for at
+    /// most a second.
+    CHECK_INTERVAL_MS => name: "check_interval_ms", aliases: &[], kind: Integer(100, 300_000),
+        values: "", default: Number(1_000), level: Since(33), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// The number of failed checks in a row that make a target unhealthy.
+    CHECK_FALL => name: "check_fall", aliases: &[], kind: Integer(1, 100), values: "",
+        default: Number(3), level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// The number of passed checks in a row that make a target healthy again.
+    CHECK_RISE => name: "check_rise", aliases: &[], kind: Integer(1, 100), values: "",
+        default: Number(2), level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// Sends new flows to all reachable targets while every target fails its check. With `false`, a
+    /// target also gets no flows before its first pass.
+    FAIL_OPEN => name: "fail_open", aliases: &[], kind: Boolean, values: "",
+        default: Derived("tunnel.fail_open"), level: Since(33), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// The number of healthy, undrained targets that the service needs. While it has them,
+    /// `holdfast status` does not report targets that fail the service's check.
+    MIN_HEALTHY => name: "min_healthy", aliases: &[], kind: Integer(0, 512), values: "",
+        default: Derived("all targets"), level: Since(33), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// Resets the connections of an unhealthy target: at once if another target is healthy, and
+    /// otherwise after `grace_period_s`, but never while the service is failing open.
+    RESET_ON_FAILURE => name: "reset_on_failure", aliases: &[], kind: Boolean, values: "",
+        default: Flag(false), level: Since(33), content: Public, access: Neutral, change: Immediate;
+
+    /// Keeps new flows away from a target that answers no TCP handshakes while other targets do. At
+    /// most half of the targets are avoided.
+    AVOID_SILENT_TARGETS => name: "avoid_silent_targets", aliases: &[], kind: Boolean, values: "",
+        default: Flag(false), level: Since(33), content: Public, access: Neutral, change: Immediate;
 
     /// Sets the session affinity (sticky sessions) of this service.
     AFFINITY => name: "affinity", aliases: &[], kind: Keyword(&["flow", "peer", "identity"]),

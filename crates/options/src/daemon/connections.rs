@@ -415,9 +415,8 @@ section! {
 
     /// With `"replace"`, a peer's new IKE SA replaces its older ones if the peer sends
     /// INITIAL_CONTACT. An SA that may belong to another device with the same identity stays while
-    /// that device responds or may be asleep, even if a NAT has given its port to the new one after a
-    /// minute of silence. A connection that the gateway initiates also closes redundant IKE SAs.
-    /// With `"never"`, duplicate IKE SAs stay.
+    /// that device responds or may be asleep. A connection that the gateway initiates also closes
+    /// redundant IKE SAs. With `"never"`, duplicate IKE SAs stay.
     UNIQUE => name: "unique", aliases: &[], kind: Keyword(&["replace", "never"]), values: "",
         default: Word("replace"), level: Original, content: Public, access: Neutral,
         change: NextLogin;

@@ -21,6 +21,10 @@ pub const UDP_CHECK: LaterValue = LaterValue {
     is_used: |it| matches!(it.split_once(':'), Some(("dns" | "udp", _))),
 };
 
+/// A health check over HTTPS.
+pub const HTTPS_CHECK: LaterValue =
+    LaterValue { level: 33, what: "check with https", is_used: |it| it.starts_with("https:") };
+
 /// The delivery to a target through NAT.
 pub const NAT_DELIVERY: LaterValue =
     LaterValue { level: 23, what: "target.delivery with nat", is_used: |it| it == "nat" };

@@ -3,7 +3,9 @@
 
 use super::*;
 use holdfast_cluster::TargetId;
-use holdfast_member::{Fault, Input, Resources, TargetEvent};
+use holdfast_member::{
+    Check, CheckTiming, Fault, HealthCheck, Input, MemberConfig, Resources, TargetEvent,
+};
 use holdfast_packet::{Nanos, Side};
 use holdfast_sim::world::{Damage, Directions, DiskHealth, Impairment, Network, Weather};
 
@@ -431,15 +433,21 @@ fn health_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("the ownership moves");
 }
 
+fn add_checks(config: &mut MemberConfig, timing: CheckTiming) {
+    for target in &mut config.traffic.as_mut().unwrap().targets {
+        target.check = Some(HealthCheck { kind: Check::Tcp { port: 80 }, timing });
+    }
+}
+
+fn add_default_checks(config: &mut MemberConfig) {
+    add_checks(config, CheckTiming::default());
+}
+
 /// Returns a cluster whose member 2 was restarted a second ago and has no result of its health
 /// checks yet.
-fn with_unchecked_standby(setup: Setup) -> World {
+fn with_unchecked_standby(setup: Setup, checks: fn(&mut MemberConfig)) -> World {
     let mut world = settled_after(setup, 1_000);
-    world.edit(TWO, |config| {
-        for target in &mut config.traffic.as_mut().unwrap().targets {
-            target.check = Some(holdfast_member::Check::Tcp { port: 80 });
-        }
-    });
+    world.edit(TWO, checks);
     world.restart(TWO, false).unwrap();
     world.run_for_ms(1_000);
     world
@@ -449,7 +457,7 @@ fn with_unchecked_standby(setup: Setup) -> World {
 fn restarted_standby_waits_a_limited_time_for_its_first_health_check_results() {
     let ready = |world: &mut World| status(world, ONE).cluster.successors_ready;
     for has_result in [true, false] {
-        let mut world = with_unchecked_standby(Setup::default());
+        let mut world = with_unchecked_standby(Setup::default(), add_default_checks);
         report_checks(&mut world, TWO, &[2, 3], true);
         world.run_for_ms(300);
         assert_eq!(ready(&mut world), Some(1));
@@ -462,10 +470,32 @@ fn restarted_standby_waits_a_limited_time_for_its_first_health_check_results() {
 }
 
 #[test]
+fn slow_checks_extend_the_wait_for_first_results_and_for_members_to_agree() {
+    let ready = |world: &mut World| status(world, ONE).cluster.successors_ready;
+    let mut world = with_unchecked_standby(Setup::default(), |config| {
+        let timing = CheckTiming { timeout_ms: Some(4_000), interval_ms: 3_000, fall: 3, rise: 2 };
+        add_checks(config, timing);
+    });
+    world.run_for_ms(13_000);
+    assert_eq!(ready(&mut world), Some(1));
+    world.run_for_ms(2_000);
+    assert_eq!(ready(&mut world), Some(2));
+
+    let fault = format!("member 2 is unhealthy: {}", Fault::Checks);
+    report_checks(&mut world, ONE, &[1, 2, 3], true);
+    report_checks(&mut world, TWO, &[1, 2, 3], false);
+    world.run_for_ms(7_000);
+    assert!(!said(&mut world, ONE).contains(&fault));
+    world.run_for_ms(2_000);
+    assert!(said(&mut world, ONE).contains(&fault));
+}
+
+#[test]
 fn standby_without_health_check_results_takes_over_only_if_no_other_can() {
     for (witnesses, successor) in [(0, THREE), (1, TWO)] {
         for crashes in [true, false] {
-            let mut world = with_unchecked_standby(Setup { witnesses, ..Setup::default() });
+            let mut world =
+                with_unchecked_standby(Setup { witnesses, ..Setup::default() }, add_default_checks);
             if crashes {
                 world.kill(ONE);
             } else {
