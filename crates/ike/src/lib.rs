@@ -113,7 +113,9 @@ pub use overload::accounts::SLOT_SIZE;
 pub use overload::fairness::{FairQueue, FairTable, Source};
 pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{full_identity_of, identity_of, user_of};
-pub use persist::record::{RecordFormat, is_unresponsive};
+pub use persist::record::{
+    RecordFormat, is_being_deleted, is_child_being_deleted, is_unresponsive,
+};
 pub use policy::access::{
     AccessPolicy, Admission, Forecast, Groups, LoginChange, LoginRules, Overlap, OverlapKind,
     Party, Ppk, Reassignment, Verdict, changed_by_level, normal_group, overlaps_of_restricted,

@@ -1,6 +1,7 @@
 //! The state of an established IKE SA and its Child SAs.
 
 pub(crate) mod accounting;
+pub(crate) mod device;
 pub(crate) mod encryption;
 pub(crate) mod half_open;
 pub(crate) mod keys;
@@ -40,7 +41,9 @@ use crate::policy::algorithm::IkeSuite;
 use crate::policy::busy_peer::Hold;
 use crate::ready::KEEPALIVE;
 use crate::sa::accounting::AccountingSession;
+use crate::sa::device::LoginTime;
 use crate::sa::encryption::{DirectionKeys, IvCounter};
+use crate::sa::half_open::Fingerprint;
 use crate::sa::keys::IkeKeys;
 use crate::sa::lifetime::Lifetime;
 use crate::sa::liveness::Liveness;
@@ -315,8 +318,11 @@ pub(crate) struct IkeSa {
     pub(crate) duplicate_closed_at: Option<Nanos>,
     /// The peer's other addresses whose IKE SAs this one replaced at its login. Not replicated.
     pub(crate) displaced: Vec<IpAddr>,
-    /// The time of the login, which rekeys pass on. Not replicated: it is zero after a failover.
-    pub(crate) logged_in_at: Nanos,
+    /// The time of the login, which rekeys pass on. A new owner gets it from
+    /// [`Ike::note_login`](crate::Ike::note_login).
+    pub(crate) login_time: LoginTime,
+    /// The fingerprint of the peer's device, if its connection lets devices sleep.
+    pub(crate) device: Option<Fingerprint>,
     /// The identity that we sent to an initiator that could still reject it. Not replicated.
     pub(crate) presented: Option<Box<PresentedIdentity>>,
     /// The accounting session of a RADIUS-authenticated user.
@@ -330,7 +336,7 @@ pub(crate) struct IkeSa {
     /// The Child SAs to request, of which the first may be outstanding. Not replicated: a new owner
     /// (the active node after a failover) works out which Child SAs are missing.
     pub(crate) wanted_children: VecDeque<WantedChild>,
-    /// The renegotiation after a configuration change. Not replicated.
+    /// The renegotiation after a configuration change.
     pub(crate) adaptation: Option<Box<Adaptation>>,
     /// The path to which the peer may have moved. Boxed, because few peers move.
     pub(crate) candidate: Option<Box<Candidate>>,
@@ -385,7 +391,8 @@ impl IkeSa {
             charge: None,
             duplicate_closed_at: None,
             displaced: Vec::new(),
-            logged_in_at: Nanos::ZERO,
+            login_time: LoginTime::UNKNOWN,
+            device: None,
             presented: None,
             account: None,
             phase: Phase::Established,

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::event::{LossCause, MemberEvent};
 use crate::io::{Discarded, Output};
-use crate::liveness::{is_outage, is_unresponsive};
+use crate::liveness::{has_unanswered_delete, is_outage, is_unresponsive};
 use crate::member::Member;
 use crate::networks::access::connection_of;
 use crate::routing::TunnelId;
@@ -129,7 +129,10 @@ impl Member {
                 {
                     let (name, is_up) = (connection_of(child, state), !is_unresponsive(state, spi));
                     let was_up = !tables.unresponsive.contains(child.parameters.inbound_spi);
-                    if is_up != was_up && is_outage(&cx.config, name) {
+                    if is_up != was_up
+                        && is_outage(&cx.config, name)
+                        && !has_unanswered_delete(state, spi)
+                    {
                         let (connection, peer) = (name.to_owned(), child.parameters.remote);
                         cx.out.event(MemberEvent::LivenessChanged { connection, peer, is_up });
                     }

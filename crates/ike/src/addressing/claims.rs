@@ -344,9 +344,7 @@ impl Settings {
     /// Returns whether two IKE SAs have the same peer. An equal identity is sufficient only if no
     /// other peer can authenticate with that identity.
     fn is_same_peer(&self, one: &IkeSa, other: &IkeSa) -> bool {
-        let (a, b) = (&one.authenticated, &other.authenticated);
-        a.identity() == b.identity()
-            && a.connection() == b.connection()
+        one.is_same_user(other)
             && (one.path.remote.ip() == other.path.remote.ip()
                 || self
                     .connection_of(one)

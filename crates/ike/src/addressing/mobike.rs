@@ -51,7 +51,7 @@ impl IkeSa {
         let is_genuine = path.remote == self.path.remote || detected.is_some_and(|nat| !nat.remote);
         let nat = detected.unwrap_or(self.nat);
         // Older records cannot hold a move that is under way, so a failover would lose it.
-        if is_genuine || cx.settings.record_format < RecordFormat::Newest {
+        if is_genuine || cx.settings.record_format < RecordFormat::Liveness {
             (self.nat, self.candidate) = (nat, None);
             self.keep_nat_mapping(cx.now);
             self.relocate(cx, path);

@@ -67,7 +67,6 @@ struct Login<'a> {
     pool: &'a AddressPool,
     /// The addresses that the peer requests, one for each IP version. They may be unspecified.
     wishes: &'a [IpAddr],
-    now: Nanos,
 }
 
 impl Connection {
@@ -132,7 +131,7 @@ impl IkeSa {
         let request = contents.configuration().map(Option::unwrap_or_default);
         let wishes = request.iter().flat_map(|it| [it.v4.map(IpAddr::V4), it.v6.map(IpAddr::V6)]);
         let wishes: Vec<IpAddr> = wishes.flatten().collect();
-        let login = Login { sa: self, connection, pool, wishes: &wishes, now: cx.now };
+        let login = Login { sa: self, connection, pool, wishes: &wishes };
         let mut inquiry = ProbePass::with_deadline(cx.now, since.unwrap_or(cx.now));
         let (devices, mut gone) = login.check_device_limit(cx, &mut inquiry);
         if devices == Presence::Present {

@@ -195,7 +195,7 @@ impl Ike {
         }
     }
 
-    /// Returns two IKE SAs of a connection that have the same peer identity and address, and of
+    /// Returns two IKE SAs of a connection that lead to the same device, and of
     /// which one carries all the traffic of the other, unless the connection allows duplicates.
     ///
     /// Duplicates arise when both ends initiate at once, or when an old SA recovers while its
@@ -211,14 +211,14 @@ impl Ike {
         let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
         // Both ends see the same Child SAs and the same SPIs.
         let rank = |sa: &IkeSa| (sa.spi_i(), sa.spi_r());
-        let is_later = |sa: &IkeSa, other: &IkeSa| {
-            sa.logged_in_at.ms_since(other.logged_in_at) > SIMULTANEOUS_MS
-        };
+        let is_later =
+            |sa: &IkeSa, other: &IkeSa| sa.login_time.ms_since(other.login_time) > SIMULTANEOUS_MS;
+        let is_twin = |sa: &IkeSa, other: &IkeSa| sa.is_same_device(other, known, &sa.lease);
         let may_replace = |sa: &IkeSa, other: &IkeSa| {
             (!is_later(other, sa) || other.children.is_empty()) && sa.makes_redundant(other, known)
         };
         let (keep, close) = all.iter().enumerate().find_map(|(place, &one)| {
-            let mut others = all.iter().skip(place + 1).filter(|other| other.has_same_peer(one));
+            let mut others = all.iter().skip(place + 1).filter(|other| is_twin(other, one));
             others.find_map(|&other| match (may_replace(one, other), may_replace(other, one)) {
                 (true, true) if rank(other) < rank(one) => Some((other, one)),
                 (true, _) => Some((one, other)),
@@ -226,7 +226,7 @@ impl Ike {
                 (false, false) => None,
             })
         })?;
-        let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
+        let count = all.iter().filter(|sa| is_twin(sa, keep)).count();
         let is_disputable = rank(close) < rank(keep) && close.makes_redundant(keep, known);
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count, is_disputable })
     }

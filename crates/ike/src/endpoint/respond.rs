@@ -14,6 +14,7 @@ use crate::exchanges::message::Message;
 use crate::failover::counter_sync::{SyncState, SyncSupport};
 use crate::policy::config::Unique;
 use crate::sa::accounting::AccountingSession;
+use crate::sa::device::LoginTime;
 use crate::sa::half_open::Request;
 use crate::sa::keys::Nonces;
 use crate::sa::{IkeSa, IkeSaParams};
@@ -119,6 +120,10 @@ impl Ike {
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
         sa.iv_counter = half_open.iv_counter.clone();
+        sa.login_time = LoginTime::at(now);
+        if connection.lets_devices_sleep() {
+            sa.device = half_open.device_fingerprint(contents);
+        }
         // An EAP client has already accepted our AUTH, or it would not have continued.
         let is_unconfirmed = half_open.eap.is_none();
         if is_unconfirmed

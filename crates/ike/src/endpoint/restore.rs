@@ -6,6 +6,7 @@ use holdfast_packet::Nanos;
 use crate::exchanges::initiate::Stage;
 use crate::persist::record::{self, Record};
 use crate::sa::Task;
+use crate::sa::device::LoginTime;
 use crate::sa::encryption::IvCounter;
 use crate::{Ike, IkeError, IkeSpi};
 
@@ -98,6 +99,15 @@ impl Ike {
         let sa = self.sas.child_owners.get(&new).and_then(|owner| self.sas.by_spi.get_mut(owner));
         if let Some(child) = sa.and_then(|sa| sa.children.get_mut(&new)) {
             child.replaces = Some(old);
+        }
+    }
+
+    /// Sets the Unix time at which the peer of a [restored](Self::restore) IKE SA logged in, which
+    /// decides between [duplicates](Self::find_duplicate).
+    pub fn note_login(&mut self, now: Nanos, ike: IkeSpi, unix_s: u64) {
+        let age_s = self.settings.unix_s(now).saturating_sub(unix_s);
+        if let Some(sa) = self.sas.by_spi.get_mut(&ike) {
+            sa.login_time = LoginTime::at(now).minus_secs(age_s);
         }
     }
 

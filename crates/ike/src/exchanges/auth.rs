@@ -193,16 +193,12 @@ impl IkeSa {
         let identity = self.authenticated.identity();
         for spi in cx.sas.spis_of_peer(identity, connection) {
             let Some(mut other) = cx.sas.by_spi.remove(&spi) else { continue };
-            // A user who gets pool addresses may have several devices, even behind one NAT.
-            let has_devices = connection.pool.is_some();
-            let is_elsewhere = other.path.remote.ip() != self.path.remote.ip()
-                || has_devices && other.path.remote != self.path.remote
-                || other.may_have_lost_port(cx.now, connection, leased);
+            let is_elsewhere = !self.is_same_device(&other, connection, leased);
             let is_silent = !connection.lets_devices_sleep()
                 && since.is_some_and(|since| other.is_silent(cx.now, since));
             let is_shared = identity.is_private_address() || self.authenticated.is_name_unproven();
             let is_reaction = other.has_just_displaced(cx.now, self.path.remote.ip());
-            let proves = !has_devices
+            let proves = connection.pool.is_none()
                 && cx.settings.proves_identity(connection)
                 && !is_shared
                 && !is_reaction;

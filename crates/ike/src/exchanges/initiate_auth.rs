@@ -69,11 +69,7 @@ impl Initiation {
         cx.sas.child_owners.remove(&auth.inbound);
         let mut sa = auth.established(spi, proof, datagram);
         if let Some(connection) = cx.settings.connection(&self.params.connection) {
-            // Behind a NAT, only the port distinguishes devices that share an identity.
-            let is_same_device = |other: &IkeSa| {
-                other.path.remote == sa.path.remote
-                    || !sa.nat.remote && other.path.remote.ip() == sa.path.remote.ip()
-            };
+            let is_same_device = |other: &IkeSa| sa.is_same_device(other, connection, &[]);
             let others = cx.sas.sas_of_peer(sa.authenticated.identity(), connection);
             let others = others.filter(|it| it.phase == Phase::Established && is_same_device(it));
             cx.out.outcomes.extend(others.map(|it| Outcome::MayBeDisplaced(it.local_spi)));

@@ -324,7 +324,7 @@ impl IkeSa {
         }
         let scheduled = self.abandon_replacement(cx.now, old);
         let is_optional = scheduled.is_some();
-        let is_client = self.leave_child_rekey_to_client(cx, old);
+        let is_client = self.leave_child_rekey_to_client(cx, old, scheduled);
         // Many clients refuse every rekey, and nothing needs to be fixed for them.
         if !is_client || is_optional || is_mismatch || reason == Refusal::InvalidKe {
             self.report_refused_rekey(cx, old, reason);

@@ -241,7 +241,7 @@ impl IkeSa {
         (new.sync, new.mobike) = (SyncState::new(self.sync.support()), self.mobike);
         cx.sas.take_lease(&mut new, self.lease.clone());
         new.start_timers(cx);
-        new.logged_in_at = self.logged_in_at;
+        (new.login_time, new.device) = (self.login_time, self.device);
         Ok(new)
     }
 

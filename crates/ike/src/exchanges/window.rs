@@ -11,6 +11,7 @@ use crate::codec::{
 use crate::context::{Outbox, SaContext};
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::ChildRekey;
+use crate::sa::device::LoginTime;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::lifetime::Lifetime;
 use crate::sa::{ChildPhase, Fate, IkeSa, Outstanding, Path, Pending, Phase, Task};
@@ -431,7 +432,7 @@ impl IkeSa {
     pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
         self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
-        self.logged_in_at = cx.now;
+        self.login_time = LoginTime::at(cx.now);
         self.watch_expiry(cx, false);
         self.note_answer(cx.settings, cx.now);
     }
@@ -454,9 +455,16 @@ impl IkeSa {
             }
             return if lives { Fate::Keep } else { Fate::Discard };
         };
-        if self.should_fail_over_to_backup(cx) {
-            return Fate::Discard;
+
+        self.probe_backups(cx, attempt);
+        if self.is_outdone_by_backup(cx, attempt) {
+            if !cx.settings.records_liveness() {
+                return Fate::Discard;
+            }
+            // Packets that still arrive are no reason to wait, because the path may be one-way.
+            self.become_unresponsive(cx);
         }
+
         if self.probe_instead_of_opening(cx) {
             return Fate::Keep;
         }

@@ -69,9 +69,10 @@ pub(crate) fn encode_eap_login(
         Stage::Succeeded(success) => {
             out.writer.u8(1);
             let format = match known {
-                RecordFormat::Groups | RecordFormat::Hybrid | RecordFormat::Newest => {
-                    SuccessFormat::Groups
-                }
+                RecordFormat::Groups
+                | RecordFormat::Hybrid
+                | RecordFormat::Liveness
+                | RecordFormat::Newest => SuccessFormat::Groups,
                 RecordFormat::Logins => SuccessFormat::Evidence,
                 RecordFormat::Accounts => SuccessFormat::Accounts,
                 _ => SuccessFormat::Basic,

@@ -9,6 +9,7 @@ use crate::failover::stale_records::{MessageIdState, Recovery};
 use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
 use crate::sa::IkeSa;
 use crate::sa::accounting::AccountingSession;
+use crate::sa::half_open::Fingerprint;
 
 /// The tag of the optional IKE SA record field that stores the progress of the search for the
 /// peer's expected Message ID.
@@ -37,6 +38,11 @@ const ADMISSION: u16 = 7;
 const PPK: u16 = 8;
 /// The tag of the optional IKE SA record field that stores an announced move until its path is tested.
 const MOVE: u16 = 9;
+/// The tag of the optional IKE SA record field that stores the fingerprint of the peer's device.
+const DEVICE: u16 = 10;
+/// The tag of the optional IKE SA record field that stores the plan behind an outstanding request that
+/// adapts a Child SA to a changed connection.
+const REPLACEMENT: u16 = 11;
 
 impl RecordWriter {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
@@ -78,8 +84,15 @@ impl RecordWriter {
             self.writer.u16(PPK);
             self.bytes(fingerprint.as_bytes());
         }
-        if let Some(candidate) = sa.candidate.as_ref().filter(|_| known >= RecordFormat::Newest) {
+        if let Some(candidate) = sa.candidate.as_ref().filter(|_| known >= RecordFormat::Liveness) {
             candidate.write(MOVE, self);
+        }
+        if let Some(device) = sa.device.filter(|_| known >= RecordFormat::Newest) {
+            self.writer.u16(DEVICE).bytes(&device.0);
+        }
+        if let Some(plan) = sa.requested_replacement().filter(|_| known >= RecordFormat::Newest) {
+            self.writer.u16(REPLACEMENT);
+            plan.write(self);
         }
         self.writer.u16(0);
     }
@@ -103,6 +116,8 @@ impl RecordReader<'_> {
                 }
                 MOBIKE => sa.mobike = true,
                 MOVE => sa.candidate = Some(Candidate::read(self)?),
+                DEVICE => sa.device = Some(Fingerprint(self.cursor.array()?)),
+                REPLACEMENT => sa.read_replacement(self)?,
                 OWN_ADDRESS => sa.path.local = Some(self.host()?),
                 LOGIN => {
                     sa.authenticated.login = Some(self.login()?.into());

@@ -21,7 +21,7 @@ use crate::addressing::nat::Nat;
 use crate::codec::{Cursor, Malformed, Writer};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::Initiation;
-use crate::exchanges::rekey_child::ChildRekey;
+use crate::exchanges::rekey_child::{ChildRekey, is_closing};
 use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncState};
 use crate::failover::stale_records::{MessageIdState, Recovery};
@@ -102,6 +102,9 @@ pub enum RecordFormat {
     /// Every cluster member reads those records too, but not that a peer is unresponsive or has
     /// announced a move.
     Hybrid,
+    /// Every cluster member reads those facts too, but not a device's fingerprint or the plan for a
+    /// Child SA's replacement.
+    Liveness,
     /// Every cluster member reads all IKE SA record formats of this release.
     Newest,
 }
@@ -111,7 +114,7 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     let mut out = RecordWriter { now, writer: Writer::with_capacity(size_estimate(sa)) };
     let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
     let version = match (transport, sa.synchronising()) {
-        _ if known == RecordFormat::Newest && sa.is_unresponsive() => VERSION_8,
+        _ if known >= RecordFormat::Liveness && sa.is_unresponsive() => VERSION_8,
         _ if known >= RecordFormat::Seventh => VERSION_7,
         _ if !sa.recovery.is_known() => VERSION_6,
         _ if known == RecordFormat::Sixth => VERSION_5,
@@ -155,6 +158,25 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
 #[must_use]
 pub fn is_unresponsive(record: &[u8]) -> bool {
     record.starts_with(&VERSION_8.to_be_bytes())
+}
+
+/// Returns whether the record of an IKE SA says that the gateway is deleting that SA.
+#[must_use]
+pub fn is_being_deleted(record: &[u8]) -> bool {
+    peek(record).is_some_and(|sa| sa.phase == Phase::Closing)
+}
+
+/// Returns whether the record of an IKE SA says that the gateway is deleting the Child SA `inbound`.
+#[must_use]
+pub fn is_child_being_deleted(record: &[u8], inbound: Spi) -> bool {
+    peek(record).is_some_and(|sa| is_closing(&sa, inbound))
+}
+
+/// Decodes an established IKE SA up to its outstanding request, whose private key is slow to restore.
+fn peek(record: &[u8]) -> Option<IkeSa> {
+    let mut cursor = Cursor::new(record);
+    let (Ok(VERSION..=VERSION_8), Ok(KIND_SA)) = (cursor.u16(), cursor.u8()) else { return None };
+    RecordReader { now: Nanos::ZERO, cursor }.sa_before_request(IkeSpi(0)).ok()
 }
 
 /// Deserializes the replicated record of an IKE SA. Any outstanding request is due for
@@ -211,7 +233,8 @@ fn size_estimate(sa: &IkeSa) -> usize {
     };
     let children: usize = sa.children.values().map(|child| 512 + 48 * selectors(child)).sum();
     let login = sa.authenticated.login.as_ref().map_or(0, |login| login.evidence.variable_len());
-    8192 + messages(sa.window.last_response()) + outstanding + children + login
+    let plan = sa.requested_replacement().map_or(0, |it| 48 * it.selector_count());
+    8192 + messages(sa.window.last_response()) + outstanding + children + login + plan
 }
 
 pub(crate) struct RecordWriter {
@@ -542,6 +565,13 @@ impl<'a> RecordReader<'a> {
     }
 
     fn sa(&mut self, local_spi: IkeSpi) -> Read<IkeSa> {
+        let mut sa = self.sa_before_request(local_spi)?;
+        sa.outstanding = self.outstanding()?.map(Box::new);
+        resume_tasks(&mut sa);
+        Ok(sa)
+    }
+
+    fn sa_before_request(&mut self, local_spi: IkeSpi) -> Read<IkeSa> {
         let ((remote_spi, original_initiator), identity) = self.peer()?;
         let authenticated = Authenticated::from_committed_record(identity, self.text()?);
         let seed = IkeSaParams {
@@ -567,8 +597,6 @@ impl<'a> RecordReader<'a> {
         let children = self.list(Self::child)?;
         sa.children =
             children.into_iter().map(|c| (c.parameters.inbound_spi, Box::new(c))).collect();
-        sa.outstanding = self.outstanding()?.map(Box::new);
-        resume_tasks(&mut sa);
         Ok(sa)
     }
 

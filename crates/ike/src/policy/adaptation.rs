@@ -11,7 +11,9 @@
 //! strongSwan answers a rekey from the configuration that the old Child SA had. If a rekey achieves
 //! nothing, a site is therefore asked for a new Child SA in place of the old one.
 //!
-//! A refusal is reported, and leaves the old SA and its timers alone. Nothing here is replicated.
+//! A refusal is reported, and leaves the old SA and its timers alone. Only the plan behind an
+//! outstanding request is replicated, so that a new owner judges the response in the same way.
+//!
 //! An SA shows most mismatches by itself, but not whether the peer or an earlier configuration
 //! narrowed its selectors. For that, the caller supplies the connection's previous [`Terms`].
 
@@ -20,13 +22,14 @@ use std::collections::BTreeMap;
 use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
+use crate::codec::Malformed;
 use crate::context::{SaContext, Settings};
 use crate::exchanges::rekey_child::within;
-use crate::persist::record::{self, Record};
+use crate::persist::record::{self, Read, Record, RecordReader, RecordWriter};
 use crate::policy::ike_suites::suites_of;
 use crate::policy::subnet_pairs::uncovered_pairs;
 use crate::sa::lifetime::{Lifetime, lifetime};
-use crate::sa::{Child, ChildPhase, IkeSa, Phase, Task};
+use crate::sa::{Child, ChildPhase, IkeSa, Pending, Phase, Task};
 use crate::{
     Connection, EsnPolicy, EspProposal, Ike, IkeProposal, IkeSpi, IkeSuite, Refusal, SubnetPair,
 };
@@ -150,11 +153,38 @@ impl Adaptation {
 
 /// The plan for a Child SA that is being replaced.
 #[derive(Debug)]
-struct Replacement {
+pub(crate) struct Replacement {
     selectors: Selectors,
     method: Method,
     /// The time of the Child SA's regular rekey.
     rekey_at: Option<Nanos>,
+}
+
+impl Replacement {
+    pub(crate) fn selector_count(&self) -> usize {
+        self.selectors.local.len() + self.selectors.remote.len()
+    }
+
+    pub(crate) fn write(&self, out: &mut RecordWriter) {
+        out.writer.u8(match self.method {
+            Method::Rekey => 0,
+            Method::NewChild => 1,
+            Method::RouteRefresh => 2,
+        });
+        out.selectors(&self.selectors.local);
+        out.selectors(&self.selectors.remote);
+        out.deadline(self.rekey_at);
+    }
+
+    fn read(input: &mut RecordReader<'_>) -> Read<Self> {
+        let method = match input.cursor.u8()? {
+            0 => Method::Rekey,
+            1 => Method::NewChild,
+            2 => Method::RouteRefresh,
+            _ => return Err(Malformed::Value),
+        };
+        Ok(Self { method, selectors: input.selectors()?, rekey_at: input.deadline()? })
+    }
 }
 
 /// The request with which a Child SA is replaced.
@@ -283,8 +313,13 @@ impl Connection {
             .collect()
     }
 
+    /// Returns whether the connection allows the cipher of a Child SA.
+    pub(crate) fn allows_cipher_of(&self, child: &Child) -> bool {
+        self.proposals_with(child.parameters.inbound_key.algorithm()).next().is_some()
+    }
+
     /// Returns whether the connection allows a suite, apart from its PRF.
-    fn allows_suite(&self, suite: IkeSuite) -> bool {
+    pub(crate) fn allows_suite(&self, suite: IkeSuite) -> bool {
         self.ike_proposals
             .iter()
             .any(|it| it.prf.first().is_some_and(|&prf| it.allows(&IkeSuite { prf, ..suite })))
@@ -322,6 +357,20 @@ impl IkeSa {
 
     fn replacement_of(&self, spi: Spi) -> Option<&Replacement> {
         self.adaptation.as_ref()?.children.get(&spi)
+    }
+
+    /// Returns the plan that the outstanding request carries out.
+    pub(crate) fn requested_replacement(&self) -> Option<&Replacement> {
+        self.replacement_of(self.pending()?.child_request()?.old)
+    }
+
+    /// Restores the [plan of the outstanding request](Self::requested_replacement).
+    pub(crate) fn read_replacement(&mut self, input: &mut RecordReader<'_>) -> Read<()> {
+        let plan = Replacement::read(input)?;
+        if let Some(old) = self.pending().and_then(Pending::child_request).map(|it| it.old) {
+            self.adaptation.insert(Adaptation::not_started()).children.insert(old, plan);
+        }
+        Ok(())
     }
 
     /// Returns whether a Child SA is being replaced by a request without REKEY_SA.

@@ -124,10 +124,4 @@ impl IkeSa {
                 || connection.configured_part(selectors).is_some_and(|it| self.carries(&it))
         })
     }
-
-    /// Returns whether the IKE SA `other` has the same peer identity and address.
-    pub(crate) fn has_same_peer(&self, other: &Self) -> bool {
-        self.authenticated.identity() == other.authenticated.identity()
-            && self.path.remote.ip() == other.path.remote.ip()
-    }
 }

@@ -1,18 +1,20 @@
 //! Backup tunnels: connections with the same `remote_ts` and prefix maps, and different metrics or
 //! the same site.
 //!
-//! Traffic to the remote network uses the established tunnel with the lowest metric. This module
-//! detects a failed tunnel early, and keeps all tunnels to one network on one worker so that flows
-//! survive a switch between them.
+//! Traffic to the remote network uses the tunnel with the lowest metric that is not
+//! [unresponsive](crate::sa::liveness). A failed tunnel keeps its SAs, because its peer cannot be told
+//! of a deletion, and would send into them when its line returns.
+//!
+//! All tunnels to one network stay on one worker, so that flows survive a switch between them.
 
 use std::collections::BTreeSet;
 
 use holdfast_ipsec::TrafficSelector;
 
-use crate::IkeSpi;
 use crate::context::{SaContext, Settings};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Phase, SaTable};
+use crate::{IkeSpi, RecordFormat};
 
 /// The number of retransmissions of an unanswered request after which the backup tunnels are
 /// probed.
@@ -36,28 +38,27 @@ impl Connection {
 }
 
 impl IkeSa {
-    /// Returns whether to give up early on an IKE SA with an unanswered request, because a backup
-    /// tunnel is known to work. If no backup answers either, the fault is local and giving up would
-    /// not help.
-    pub(crate) fn should_fail_over_to_backup(&self, cx: &mut SaContext<'_>) -> bool {
-        let attempt = self.outstanding.as_ref().map_or(0, |asked| asked.attempt);
-        if attempt != ASKED_AFTER && !self.is_unanswered() || self.phase != Phase::Established {
+    /// Checks the liveness of the backup tunnels if this one is about to fail, so that its traffic does
+    /// not move to a tunnel that has failed with it.
+    pub(crate) fn probe_backups(&self, cx: &mut SaContext<'_>, attempt: u32) {
+        if attempt != ASKED_AFTER || self.phase != Phase::Established {
+            return;
+        }
+
+        for spi in self.backups(cx.settings, cx.sas) {
+            let Some(mut other) = cx.sas.by_spi.remove(&spi) else { continue };
+            other.check_liveness_unless_leased(cx);
+            cx.sas.put_back(other);
+        }
+    }
+
+    /// Returns whether the peer leaves a request unanswered, while a backup tunnel has answered.
+    pub(crate) fn is_outdone_by_backup(&self, cx: &SaContext<'_>, attempt: u32) -> bool {
+        if !self.is_unanswered() || self.phase != Phase::Established {
             return false;
         }
-        // The traffic has already left a tunnel that is recorded as down. After an outage of all
-        // tunnels, the backup may merely be the first to answer.
-        if self.is_unresponsive() && cx.settings.record_format >= crate::RecordFormat::Newest {
-            return false;
-        }
+
         let reserve = self.backups(cx.settings, cx.sas);
-        if attempt == ASKED_AFTER {
-            for spi in reserve {
-                let Some(mut other) = cx.sas.by_spi.remove(&spi) else { continue };
-                other.check_liveness_unless_leased(cx);
-                cx.sas.put_back(other);
-            }
-            return false;
-        }
         let waits =
             (ASKED_AFTER..attempt).filter_map(|asked| cx.settings.config.retransmit.wait_ms(asked));
         let asked_ms_ago = waits.sum::<u64>();
@@ -80,6 +81,16 @@ impl IkeSa {
 }
 
 impl Settings {
+    /// Returns whether records can say that a peer is unresponsive. While a member of an earlier
+    /// release prevents that, only the end of a tunnel's SAs moves its traffic.
+    pub(crate) fn records_liveness(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if crate::testing::mutation::mutated(crate::Mutation::BackupDiscardsMainSas) {
+            return false;
+        }
+        self.record_format >= RecordFormat::Liveness
+    }
+
     /// Returns whether another connection is an alternative tunnel to the same remote network.
     pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
         self.with_remote_ts_of(connection).any(|other| other.is_alternative_to(connection))

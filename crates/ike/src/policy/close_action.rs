@@ -16,6 +16,7 @@ use crate::context::SaContext;
 use crate::exchanges::auth::{FAILED, Refused};
 use crate::exchanges::child_negotiation::narrowed;
 use crate::sa::IkeSa;
+use crate::sa::device::LoginTime;
 use crate::sa::liveness::{Presence, ProbePass};
 use crate::{Connection, DuplicateSas, Ike, Refusal, Unique};
 
@@ -38,7 +39,8 @@ impl Ike {
 impl IkeSa {
     /// Returns whether this IKE SA has just replaced one whose peer was at `address`.
     pub(crate) fn has_just_displaced(&self, now: Nanos, address: IpAddr) -> bool {
-        now.ms_since(self.logged_in_at) < REACTION_MS && self.displaced.contains(&address)
+        LoginTime::at(now).ms_since(self.login_time) < REACTION_MS
+            && self.displaced.contains(&address)
     }
 
     /// Refuses a login that only recreates an IKE SA that we have just closed. Returns whether the
@@ -58,10 +60,7 @@ impl IkeSa {
         let began = since.unwrap_or(cx.now);
         let kept = cx.sas.at(self.path.remote.ip()).take(EXAMINED_MAX).find(|kept| {
             kept.duplicate_closed_at.is_some_and(|at| began.ms_since(at) < REACTION_MS)
-                && kept.has_same_peer(self)
-                && kept.authenticated.connection() == connection.name
-                // Behind a NAT, only the port distinguishes devices that share an identity.
-                && (!self.nat.remote || kept.path.remote == self.path.remote)
+                && self.is_same_device(kept, connection, &[])
                 && narrowed(&connection.for_lease(&kept.lease), contents)
                     .is_ok_and(|wanted| kept.carries(&wanted))
         });

@@ -4,8 +4,12 @@
 //! The SAs of these clients stay in use. Each refusal starts a new lifetime, at the end of which we
 //! try again unless the client has rekeyed first. Limits on the traffic volume of an SA still
 //! apply, and are enforced outside this crate.
+//!
+//! An SA whose algorithms the connection no longer allows gets no more time. It expires as a site's
+//! does, unless the client rekeys it first.
 
 use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
 
 use crate::Outcome;
 use crate::codec::{Chain, Header, Payloads};
@@ -44,24 +48,43 @@ impl IkeSa {
         let timeout_ms = cx.settings.config.retransmit.total_timeout_ms()
             + self.sleep_ms(cx.settings).unwrap_or(0);
         let end = cx.now.plus_ms(timeout_ms.saturating_add(ANSWER_MS + 1));
-        self.lifetime.extend_to(end);
-        let installed = self.children.values_mut().filter(|it| it.phase == ChildPhase::Installed);
+
+        let connection = cx.settings.connection(self.authenticated.connection());
+        if connection.is_none_or(|it| it.allows_suite(self.suite)) {
+            self.lifetime.extend_to(end);
+        }
+
+        let installed = self.children.values_mut().filter(|child| {
+            child.phase == ChildPhase::Installed
+                && connection.is_none_or(|it| it.allows_cipher_of(child))
+        });
         for at in installed.filter_map(|child| child.expire_at.as_mut()) {
             *at = end.max(*at);
         }
     }
 
     /// Restarts the lifetime of a Child SA whose rekey a client refused. Returns `false` and does
-    /// nothing if the peer is not a client.
-    pub(crate) fn leave_child_rekey_to_client(&mut self, cx: &mut SaContext<'_>, spi: Spi) -> bool {
+    /// nothing if the peer is not a client. `scheduled` is the time of a regular rekey that is still
+    /// to come.
+    pub(crate) fn leave_child_rekey_to_client(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        spi: Spi,
+        scheduled: Option<Nanos>,
+    ) -> bool {
         if !self.is_client(cx.settings) {
             return false;
         }
-        let life_s =
-            cx.settings.connection_of(self).map_or(0, |connection| connection.child_lifetime_s);
-        let (rekey_at, expire_at) = lifetime(cx.random, cx.now, life_s);
+
+        let connection = cx.settings.connection(self.authenticated.connection());
         if let Some(child) = self.children.get_mut(&spi) {
-            (child.rekey_at, child.expire_at, child.group_retries) = (rekey_at, expire_at, 0);
+            if connection.is_none_or(|it| it.allows_cipher_of(child)) {
+                let life_s = connection.map_or(0, |it| it.child_lifetime_s);
+                (child.rekey_at, child.expire_at) = lifetime(cx.random, cx.now, life_s);
+            } else {
+                child.rekey_at = scheduled;
+            }
+            child.group_retries = 0;
             cx.out.outcomes.push_back(Outcome::LeftToPeer(spi));
         }
         true
@@ -73,8 +96,12 @@ impl IkeSa {
         if !self.is_client(cx.settings) {
             return false;
         }
-        let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
-        self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
+
+        let connection = cx.settings.connection(self.authenticated.connection());
+        if connection.is_none_or(|it| it.allows_suite(self.suite)) {
+            let life_s = connection.map_or(0, |it| it.ike_lifetime_s);
+            self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
+        }
         true
     }
 

@@ -374,7 +374,14 @@ impl IkeSa {
             && !self.children.is_empty()
             && self.liveness.unanswered_since.is_some();
         let is_down = may_be_deleted || self.is_unanswered() && has_waited && is_quiet;
-        if is_down && !self.is_unresponsive() {
+        if is_down {
+            self.become_unresponsive(cx);
+        }
+    }
+
+    /// Records that the tunnel counts as down until the peer's next answer.
+    pub(crate) fn become_unresponsive(&mut self, cx: &mut SaContext<'_>) {
+        if !self.is_unresponsive() {
             self.liveness.mark_unresponsive();
             cx.out.step.dirty.insert(self.local_spi);
         }

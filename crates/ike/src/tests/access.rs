@@ -492,3 +492,54 @@ fn session_log_names_the_method_and_whether_the_psk_admits_other_identities() {
         assert_eq!(logged, Some(expected), "{connections:?}");
     }
 }
+
+/// Returns a gateway with a general connection, a disabled one for `kind`'s peer, and its backup.
+fn with_disabled_primary(kind: &str, is_narrower: bool) -> IkeConfig {
+    let own = format!("{kind} {}", peer_for(kind).1);
+    let mut config = gateway(&[kind, &own, &own]);
+    let [general, primary, backup] = &mut config.connections[..] else { unreachable!() };
+
+    general.metric = 2;
+    primary.disabled = true;
+    let source = holdfast_ipsec::AddressRange::only(client().address);
+    primary.admission.allowed_sources.extend(is_narrower.then_some(source));
+    (backup.name, backup.metric) = ("backup".to_owned(), 1);
+    config
+}
+
+#[test]
+fn peer_of_a_disabled_connection_gets_and_keeps_its_backup_tunnel() {
+    for (kind, is_narrower) in KINDS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let config = with_disabled_primary(kind, is_narrower);
+        assert_eq!(shadowed_connections(&config.connections), []);
+
+        let mut pair = log_in(config.clone(), peer_for(kind).0);
+        assert_eq!(connection_of(&pair).as_deref(), Some("backup"), "{kind}, {is_narrower}");
+        assert_eq!(verdict(&mut pair, &config), Verdict::Stays, "{kind}, {is_narrower}");
+    }
+}
+
+#[test]
+fn peer_of_a_disabled_connection_gets_nothing_but_a_backup_tunnel_that_accepts_it() {
+    fn other() -> TrafficSelector {
+        TrafficSelector::host([192, 0, 2, 7].into())
+    }
+    let edits: [fn(&mut Connection); 7] = [
+        |it| it.metric = 0,
+        |it| it.disabled = true,
+        |it| it.remote_identity = None,
+        |it| it.remote_ts.push(other()),
+        |it| it.local_ts.push(other()),
+        |it| it.psk = b"another key"[..].into(),
+        |it| it.admission.allowed_sources.push(other().addresses),
+    ];
+
+    for (number, edit) in edits.into_iter().enumerate() {
+        let mut config = with_disabled_primary("psk", true);
+        edit(&mut config.connections[2]);
+
+        let pair = log_in(config, peer_for("psk").0);
+        assert_eq!(connection_of(&pair), None, "edit {number}");
+        assert_eq!(pair.gateway.counters().refused(Refusal::ConnectionDisabled), 1, "{number}");
+    }
+}

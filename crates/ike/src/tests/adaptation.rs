@@ -111,6 +111,36 @@ fn peer_that_answers_rekeys_from_its_old_configuration_gets_a_new_child_sa() {
 }
 
 #[test]
+fn old_child_sa_stays_if_its_replacement_is_narrower_also_after_a_failover() {
+    for fails_over in [false, true] {
+        let mut pair = connected(1);
+        let (ike, old) = (the_ike_sa(&pair), the_child(&pair));
+        let mut changed = config();
+        changed.connections[0].esp_proposals = vec!["chacha20poly1305".parse().unwrap()];
+        let proposals = changed.connections[0].esp_proposals.clone();
+        change(&mut pair, |it| it.esp_proposals.clone_from(&proposals));
+        let is_requested = (0..100).any(|_| {
+            pair.step();
+            pair.gateway.sas.by_spi[&ike].is_replaced_without_rekey(old)
+        });
+        assert!(is_requested);
+
+        let only_tcp = TrafficSelector { protocol: 6, ..TrafficSelector::host(GATEWAY) };
+        pair.client
+            .edit_connection(|it| (it.remote_ts, it.esp_proposals) = (vec![only_tcp], proposals));
+        pair.collect();
+        if fails_over {
+            pair.take_over_with(changed);
+        }
+        pair.run_ms(1_000);
+
+        assert_eq!(the_child(&pair), old, "{fails_over}");
+        assert_eq!(pair.gateway.counters().refused(Refusal::SelectorsUnacceptable), 1);
+        assert_agreement(&mut pair);
+    }
+}
+
+#[test]
 fn initiated_tunnel_with_a_common_address_stays_when_a_nat_moves_it_to_the_members_address() {
     let (mut config, own) = (config(), std::net::Ipv4Addr::new(198, 51, 100, 1));
     config.connections[0].common = Some(GATEWAY.into());

@@ -1,8 +1,11 @@
 //! Tests for peers that initiate again after every Delete.
 
 use super::crowd::{Crowd, outer};
+use super::lease::{leasing, pool};
 use super::{CLIENT, GATEWAY, client, config, the_ike_sa};
 use crate::Refusal;
+use crate::persist::record::{Record, decode};
+use crate::sa::IkeSa;
 use crate::testing::{ClientConfig, Pair};
 
 fn initiate(crowd: &mut Crowd) -> [usize; 2] {
@@ -41,6 +44,23 @@ fn login_that_recreates_a_duplicate_or_replaced_ike_sa_is_refused_once() {
         assert_eq!(crowd.refusals(Refusal::DuplicateSa).len(), 1);
         assert_eq!(initiate(&mut crowd), [2, 2], "a peer that insists is admitted");
     }
+}
+
+#[test]
+fn site_whose_nat_gives_each_ike_sa_another_port_is_one_device() {
+    let mut pair = Pair::new(config(), ClientConfig { pretend_nat: true, ..site() }, 1);
+    assert!(pair.connect());
+    let record = pair.committed.ike_sas[&the_ike_sa(&pair)].as_bytes();
+    let Ok(Record::Sa(mut other)) = decode(pair.now, crate::IkeSpi(1), record) else { panic!() };
+    let own = &pair.gateway.sas.by_spi[&the_ike_sa(&pair)];
+    let [site, people] = [config(), leasing(pool())].map(|mut it| it.connections.remove(0));
+    let verdicts = |other: &IkeSa| [&site, &people].map(|it| own.is_same_device(other, it, &[]));
+
+    assert_eq!(verdicts(&other), [true, true]);
+    other.path.remote.set_port(1);
+    assert_eq!(verdicts(&other), [true, false]);
+    other.path.remote.set_ip(outer(99));
+    assert_eq!(verdicts(&other), [false, false]);
 }
 
 #[test]

@@ -327,6 +327,42 @@ fn pool_is_exhausted_once_its_last_dynamic_address_is_leased() {
     assert_eq!((vacancy.free, vacancy.exhausted), (None, Some([inner(1), inner(2)])));
 }
 
+fn with_other_proposals(mut device: ClientConfig) -> ClientConfig {
+    let group = holdfast_crypto::Group::Ecp384;
+    device.ike_suites.push(crate::IkeSuite { group, ..device.ike_suites[0] });
+    device
+}
+
+#[test]
+fn idle_device_behind_a_nat_gets_its_address_again_without_requesting_it() {
+    let mut config = gateway(pool());
+    config.connections[0].liveness_s = Some(3_600);
+    config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
+    config.users = [("alice".to_owned(), Account::with_password("wonderland"))].into();
+    let laptop = |host| ClientConfig {
+        eap: Some(Peer::new("alice", &["wonderland"])),
+        identity: crate::Identity::Ipv4([192, 168, 1, host].into()),
+        initial_contact: true,
+        ..at(10)
+    };
+
+    for (fails_over, host) in [(false, 1), (true, 1), (true, 2)] {
+        let mut crowd = Crowd::new(config.clone());
+        let old = crowd.log_in(laptop(1));
+        let spi = crowd.gateway.sas().next().unwrap().spi;
+        crowd.gateway.rekey_ike(crowd.now, spi).unwrap();
+        crowd.run_ms(1_000);
+        crowd.vanish(10);
+        if fails_over {
+            crowd.take_over();
+        }
+        crowd.run_ms(600_000);
+
+        assert_eq!(crowd.log_in(laptop(host)) == old, host == 1, "{fails_over}, {host}");
+        assert_eq!(crowd.gateway.sas().count(), usize::from(host));
+    }
+}
+
 #[test]
 fn device_that_gets_the_nat_port_of_a_sleeping_one_leaves_it_its_session_and_address() {
     for initial_contact in [false, true] {
@@ -340,6 +376,7 @@ fn device_that_gets_the_nat_port_of_a_sleeping_one_leaves_it_its_session_and_add
             let old = crowd.log_in(device.clone());
             crowd.vanish(10);
             crowd.run_ms(silent_ms);
+            let device = with_other_proposals(device);
             let new = crowd.log_in(if requests_old { wishing(device, old[0]) } else { device });
             assert_eq!(new == old, is_same, "{silent_ms} ms, {requests_old}");
             let sessions = if is_same && initial_contact { 1 } else { 2 };

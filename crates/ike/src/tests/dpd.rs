@@ -6,6 +6,7 @@ use holdfast_eap::testing::Peer;
 use holdfast_eap::{Account, Offer};
 use holdfast_packet::Nanos;
 
+use super::crowd::{Crowd, outer};
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::Header;
 use crate::testing::{ClientConfig, Pair, RekeyRefusal};
@@ -319,7 +320,7 @@ fn peer_that_still_sends_gets_a_delete_before_it_is_dropped() {
 
 #[test]
 fn silent_site_is_recorded_as_unresponsive_through_a_failover_until_it_answers() {
-    for (format, is_recorded) in [(RecordFormat::Hybrid, false), (RecordFormat::Newest, true)] {
+    for (format, is_recorded) in [(RecordFormat::Hybrid, false), (RecordFormat::Liveness, true)] {
         let mut tunnel = Tunnel::new(Some(5));
         tunnel.pair.gateway.set_record_format(format);
         tunnel.cut();
@@ -351,4 +352,36 @@ fn rekey_of_a_waking_device_may_collide_with_ours() {
     pair.run_ms(1_000);
     assert_ne!(the_ike_sa(pair), old);
     assert_agreement(pair);
+}
+
+#[test]
+fn main_tunnel_yields_to_its_backup_after_15_s_and_keeps_its_sas_if_records_can_say_so() {
+    let (new, old) = (RecordFormat::Liveness, RecordFormat::Hybrid);
+    for (format, still_sends) in [(new, false), (new, true), (old, false)] {
+        let mut config = IkeConfig { retransmit: RetransmitSchedule::default(), ..config() };
+        let mut backup = config.connections[0].clone();
+        (backup.name, backup.metric) = ("backup".to_owned(), 1);
+        backup.psk = b"another key"[..].into();
+        let second = ClientConfig { address: outer(11), psk: backup.psk.clone(), ..client() };
+        config.connections.push(backup);
+
+        let mut crowd = Crowd::new(config);
+        crowd.gateway.act_as_release_with(format);
+        crowd.connect(client());
+        let main = crowd.gateway.sas().next().unwrap();
+        crowd.connect(second);
+        let is_down =
+            |it: &Crowd| it.gateway.sas.by_spi.get(&main.spi).map(|sa| sa.is_unresponsive());
+
+        crowd.vanish(10);
+        crowd.gateway.check_liveness(crowd.now, main.spi).unwrap();
+        crowd.run_ms(15_000);
+        assert_eq!(is_down(&crowd), Some(false));
+        if still_sends {
+            crowd.gateway.report_alive(crowd.now, main.children[0]);
+        }
+
+        crowd.run_ms(1_000);
+        assert_eq!(is_down(&crowd), (format == new).then_some(true), "{format:?}, {still_sends}");
+    }
 }

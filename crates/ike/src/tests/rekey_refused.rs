@@ -165,3 +165,29 @@ fn idle_client_that_ignores_a_rekey_is_kept() {
     pair.run_ms(300_000);
     assert_eq!(the_child(&pair), child);
 }
+
+#[test]
+fn removed_suite_ends_with_its_lifetime_however_the_client_refuses_the_new_one() {
+    for (way, is_ike) in WAYS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut pair = connected(way, 1_423);
+        let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
+        let mut connections = gateway().connections;
+        let life_s = if is_ike {
+            connections[0].ike_proposals = vec!["aes256-sha384-ecp384".parse().unwrap()];
+            IKE_LIFE_S
+        } else {
+            connections[0].esp_proposals = vec!["chacha20poly1305".parse().unwrap()];
+            CHILD_LIFE_S
+        };
+        pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
+        pair.gateway.adapt(pair.now, ike);
+
+        pass(&mut pair, life_s - 5);
+        assert_eq!((the_ike_sa(&pair), the_child(&pair)), (ike, child), "{way:?}, {is_ike}");
+
+        pair.run_ms(10_000);
+        assert!(pair.committed.children.is_empty(), "{way:?}, {is_ike}");
+        pair.run_ms(300_000);
+        assert_eq!(pair.gateway.sas().count(), 0, "{way:?}, {is_ike}");
+    }
+}

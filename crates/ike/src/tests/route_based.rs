@@ -181,8 +181,10 @@ fn tunnels_with_the_same_selectors_and_peer_identity_are_not_duplicates() {
 }
 
 #[test]
-fn silent_tunnel_is_given_up_early_if_another_of_its_site_answers() {
+fn silent_tunnel_is_down_but_keeps_its_sas_if_another_of_its_site_answers() {
     let mut pair = two_tunnels();
     pair.run_ms(45_000);
-    assert_eq!(pair.committed.children[&the_child(&pair)].1.connection, "second");
+    let is_up = |name| pair.gateway.connection_state(name).has_child;
+    assert_eq!(["road", "second"].map(is_up), [false, true]);
+    assert_eq!(pair.committed.children.len(), 2);
 }

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
 pub(crate) const fn record_format(level: u32) -> RecordFormat {
     match level {
-        level::TUNNELS.. => RecordFormat::Newest,
+        level::SERVERS.. => RecordFormat::Newest,
+        level::TUNNELS.. => RecordFormat::Liveness,
         level::CONTAINMENT.. => RecordFormat::Hybrid,
         level::SERVICES.. => RecordFormat::Groups,
         level::ACCESS_RULES.. => RecordFormat::Logins,

@@ -1,5 +1,6 @@
 //! Continues the recorded SAs when this member takes over, and stops when it loses the ownership.
 
+use crate::census::session_of;
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
@@ -106,6 +107,10 @@ impl Sas {
             // list Child SAs that have ended.
             let ended = |spi| state.child(spi).is_none();
             engine.forget_children(holdfast_ike::IkeSpi(ike.0), ended);
+
+            if let Some(session) = session_of(state, *ike) {
+                engine.note_login(now, holdfast_ike::IkeSpi(ike.0), session.usage.start_s);
+            }
         }
         for child in slice.iter().flat_map(|ike| state.children_of(*ike)) {
             if let Some(old) = state.child(child).and_then(|child| child.replaces) {

@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(allowance(1_000_000, 0, packets(999_999)), (1_000_000, 1_000_000));
         assert_eq!(allowance(0, 150_000_000, packets(50_000)), (52_500, 150_000));
         assert_eq!(allowance(0, 150_000_000, bytes(149_985_000)), (5, 10));
-        assert_eq!(allowance(0, 0, packets(0)).0, REPORTED_PACKETS_MAX.into());
+        assert_eq!(allowance(0, 0, packets(0)).0, u64::from(REPORTED_PACKETS_MAX));
     }
 
     #[test]

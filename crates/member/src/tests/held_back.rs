@@ -4,6 +4,7 @@
 use super::*;
 use crate::networks::tables::TablesKeeper;
 use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
+use holdfast_ike::testing::{ClientConfig, Pair};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::FlowKey;
 
@@ -102,8 +103,49 @@ fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
     let rekeyed = fixture.add(0x7000, Some(old));
     fixture.add(0x8000, None);
     fixture.remove(old);
-    fixture.tables.confirm(rekeyed);
+    fixture.tables.confirm(rekeyed, &fixture.state);
     assert_eq!(fixture.outbound_sa(), rekeyed);
+}
+
+/// Returns the record that the gateway commits with the loser of a rekey collision, and that SA.
+fn lost_collision(seed: u64) -> Option<(holdfast_crypto::SecretBytes, Spi)> {
+    let [gateway, peer] = [100, 10].map(|host| Ipv4Addr::new(198, 51, 100, host));
+    let client = ClientConfig::new(peer, gateway, b"a key"[..].into());
+    let mut connection = holdfast_ike::Connection::new("site", client.psk.clone());
+    connection.local_ts.clone_from(&client.remote_ts);
+    connection.remote_ts.clone_from(&client.local_ts);
+    let mut config = IkeConfig::new(gateway, Identity::Ipv4(gateway));
+    config.connections.push(connection);
+    let mut pair = Pair::new(config, client, seed);
+    assert!(pair.connect());
+
+    let old = pair.client.children().next()?.clone();
+    pair.gateway.rekey_child(pair.now, old.outbound_spi).unwrap();
+    pair.client.ike().rekey_child(pair.now, old.inbound_spi).unwrap();
+    (0..10).find_map(|_| {
+        pair.step();
+        let mut new = pair.committed.children.keys().filter(|it| **it != old.outbound_spi);
+        let loser = *new.find(|it| pair.gateway.is_closing_child(**it))?;
+        Some((pair.committed.ike_sas.values().next()?.clone(), loser))
+    })
+}
+
+#[test]
+fn packet_on_the_loser_of_a_collision_draws_no_replies_after_ike_has_forgotten_that_sa() {
+    let (record, loser) = (0..16).find_map(lost_collision).unwrap();
+    let mut fixture = Fixture::new();
+    let winner = fixture.child.parameters.inbound_spi;
+    fixture.change(StateChange::PutIkeSa {
+        spi: fixture.child.ike,
+        connection: fixture.child.parameters.connection.as_str().into(),
+        state: record,
+        login_revision: 0,
+        unknown_fields: UnknownFields::NONE,
+    });
+    fixture.add(loser.get(), Some(winner));
+
+    fixture.tables.confirm(loser, &fixture.state);
+    assert_eq!(fixture.outbound_sa(), winner);
 }
 
 #[test]

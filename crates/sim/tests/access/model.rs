@@ -64,11 +64,17 @@ impl<'a> Model<'a> {
         if selecting.iter().any(|(_, it)| is_own(it) && !is_reachable(it, peer)) {
             return None;
         }
-        let mut reachable = selecting.iter().filter(|(_, it)| is_reachable(it, peer));
+        let reachable = selecting.iter().filter(|(_, it)| is_reachable(it, peer));
         let (rank, chosen) = match self.level {
-            15.. => reachable.min_by_key(|(rank, it)| (rank, !is_own(it), !fits(it)))?,
-            _ => reachable.find(|(_, it)| !is_pattern(it))?,
+            15.. => reachable.clone().min_by_key(|(rank, it)| (rank, !is_own(it), !fits(it)))?,
+            _ => reachable.clone().find(|(_, it)| !is_pattern(it))?,
         };
+        // A login may go on to a backup tunnel, and a tunnel may stay there.
+        let backups = reachable.filter(|(_, it)| {
+            self.stands_in(it, chosen) && (tunnel.is_none() || is_own(it) && fits(chosen))
+        });
+        let backup = backups.min_by_key(|(rank, _)| rank);
+        let (rank, chosen) = backup.map_or((rank, chosen), |(rank, it)| (rank, it));
         let is_ready = |it: &Connection| level_of(it) <= self.level;
         let mut passed_over = selecting.iter().filter(|(other, _)| other < rank);
         let is_allowed = passed_over.all(|(_, it)| match is_reachable(it, peer) {
@@ -83,6 +89,25 @@ impl<'a> Model<'a> {
         // A disabled connection is chosen like any other, so its peers get no wider one.
         let is_withdrawn = chosen.disabled || self.is_suspended(peer);
         (is_allowed && is_ready(chosen) && has_ppk && !escapes && !is_withdrawn).then_some(chosen)
+    }
+
+    /// Returns whether `primary` is disabled, and `backup` is its backup tunnel for the same peers.
+    fn stands_in(self, backup: &Connection, primary: &Connection) -> bool {
+        let site = |it: &Connection| it.routing?.site;
+        let has_networks = |one: &Connection, other: &Connection| {
+            !one.has_pool && other.remote_ts.iter().all(|it| one.remote_ts.contains(it))
+        };
+        let is_allowed = |it: Range| self.local_ts(primary).iter().any(|own| own.covers(it));
+        primary.disabled
+            && !backup.disabled
+            && level_of(primary) <= self.level
+            && is_alternative(backup, primary)
+            && (backup.metric != primary.metric
+                || site(backup).is_some() && site(backup) == site(primary))
+            && has_networks(backup, primary)
+            && has_networks(primary, backup)
+            && backup.map_remote == primary.map_remote
+            && self.local_ts(backup).into_iter().all(is_allowed)
     }
 
     /// Returns the account with which a peer logs in, if it is a local user.

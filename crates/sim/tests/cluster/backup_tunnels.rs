@@ -19,7 +19,9 @@ fn until_both_stand(world: &mut World) {
     let stand = |world: &World| {
         let owner = world.owner().and_then(|owner| world.node(owner));
         let children = owner.map(|node| node.member().state().children().len());
-        children == Some(2) && world.peers().iter().all(|peer| peer.sending().is_some())
+        let mut records = owner.into_iter().flat_map(|node| node.member().state().ike_sas());
+        let is_down = records.any(|(_, it)| holdfast_ike::is_unresponsive(it.state.as_bytes()));
+        children == Some(2) && !is_down && world.peers().iter().all(|peer| peer.sending().is_some())
     };
     world.run_until(3 * limits::INITIATE_RETRY_MS_MAX, stand).expect("both tunnels");
     world.run_for_ms(100);
@@ -117,4 +119,35 @@ fn backup_carries_the_traffic_while_the_preferred_tunnel_has_no_child_sa_or_work
     world.run_for_ms(GIVEN_UP_MS);
     world.peers_mut()[0].set_traffic(now, None);
     assert_eq!(way(&mut world), 1);
+}
+
+#[test]
+fn main_tunnel_keeps_its_sas_through_an_outage_with_a_notice_even_if_they_are_narrower() {
+    for length in [24, 25] {
+        let setup = Setup { start: Some(Start::Never), in_reserve: true, ..Setup::default() };
+        let timing = holdfast_replica::Timing { tick_ms: 50, ..setup.timing };
+        let mut world =
+            world(Setup { peers: 2, subnets: 1, timing, housekeeping_us: 50_000, ..setup });
+        let network = holdfast_ipsec::TrafficSelector::prefix([10, 77, 0, 0].into(), length);
+        world.peers_mut()[0].set_local_ts(network);
+        let now = world.now();
+        world.peers_mut().iter_mut().for_each(|peer| peer.initiate(now));
+        until_both_stand(&mut world);
+        let sa = world.peers()[0].sending();
+        let has_notice = |world: &mut World| {
+            let at = owner(world);
+            let notices = status(world, at).notices;
+            notices.iter().any(|it| it.code == "peers_unresponsive" && it.what.ends_with(": site0"))
+        };
+
+        world.set_peer_plugged(0, false);
+        world.run_for_ms(GIVEN_UP_MS);
+        assert_eq!((way(&mut world), has_notice(&mut world)), (1, true), "/{length}");
+
+        world.set_peer_plugged(0, true);
+        world.run_for_ms(5_000);
+        assert_eq!((way(&mut world), has_notice(&mut world)), (0, false), "/{length}");
+        assert_eq!(world.peers()[0].sending(), sa);
+        assert_invariants(&mut world);
+    }
 }

@@ -340,6 +340,49 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
     assert_one_tunnel(&mut world);
 }
 
+fn ike_spis(world: &World) -> Vec<u64> {
+    let state = world.node(owner(world)).unwrap().member().state();
+    state.ike_sas().map(|(spi, _)| spi.0).collect()
+}
+
+/// Returns a cluster whose peer has logged in a second time, and the IKE SA of the first login.
+fn with_duplicate(seed: u64) -> (World, u64) {
+    let mut world = up(Setup { seed, ..with_slow_timers() });
+    world.run_for_ms(8_000);
+    let (now, first) = (world.now(), ike_spis(&world)[0]);
+
+    world.peers_mut()[0].initiate(now);
+    world.run_for_ms(2_000);
+    assert_eq!(ike_spis(&world).len(), 2);
+    (world, first)
+}
+
+#[test]
+fn later_of_two_logins_stays_after_a_failover() {
+    for seed in 1..=5 {
+        let (mut world, first) = with_duplicate(seed);
+        let old = owner(&world);
+        world.kill(old);
+        world.run_for_ms(limits::DISPUTABLE_IKE_SA_MS + 8_000);
+        assert!(matches!(ike_spis(&world)[..], [kept] if kept != first), "seed {seed}");
+    }
+}
+
+#[test]
+fn unanswered_delete_of_a_duplicate_is_not_reported_as_an_outage() {
+    let (mut world, first) = with_duplicate(1);
+    let at = owner(&world);
+    world.set_peer_plugged(0, false);
+    let is_unanswered = |world: &World| {
+        let state = world.node(at).unwrap().member().state();
+        let record = state.ike_sa(holdfast_cluster::IkeSpi(first));
+        record.is_some_and(|it| holdfast_ike::is_unresponsive(it.state.as_bytes()))
+    };
+    world.run_until(limits::DISPUTABLE_IKE_SA_MS + 3_000, is_unanswered).expect("a Delete");
+
+    assert_eq!(status(&mut world, at).notices, []);
+}
+
 #[test]
 fn closing_one_of_two_kept_ike_sas_ends_the_notice() {
     let mut world = up(with_slow_timers());

@@ -7,8 +7,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use holdfast_packet::Nanos;
-
 use super::Login;
 use crate::context::SaContext;
 use crate::sa::liveness::{Presence, ProbePass, STARTS_MAX};
@@ -23,10 +21,6 @@ const PERSONAL_SAS_MAX: usize = STARTS_MAX;
 /// The DPD interval, in seconds, from which a silent device is taken to be asleep and not gone.
 const SLEEP_INTERVAL_S: u32 = 1_800;
 
-/// The silence after which a NAT may have given a device's port to another one. RFC 4787 demands two
-/// minutes, but a sign of life can be recorded half a minute late.
-const MAPPING_MS: u64 = 60_000;
-
 impl Connection {
     /// Returns whether a silent device keeps its session when its user logs in on another device.
     pub(crate) fn lets_devices_sleep(&self) -> bool {
@@ -34,35 +28,11 @@ impl Connection {
     }
 }
 
-impl IkeSa {
-    /// Returns whether a login from this IKE SA's outer address and port, which requests or has the
-    /// inner `addresses`, may come from another device behind the same NAT while this one sleeps.
-    pub(crate) fn may_have_lost_port(
-        &self,
-        now: Nanos,
-        connection: &Connection,
-        addresses: &[IpAddr],
-    ) -> bool {
-        self.nat.remote
-            && connection.lets_devices_sleep()
-            && now.ms_since(self.liveness.heard_at()) >= MAPPING_MS
-            && !self.lease.is_empty()
-            && !self.lease.iter().any(|it| addresses.contains(it))
-    }
-
-    pub(super) fn is_same_user(&self, other: &Self) -> bool {
-        self.authenticated.identity() == other.authenticated.identity()
-            && self.authenticated.connection() == other.authenticated.connection()
-    }
-}
-
 impl Login<'_> {
     /// Returns whether an IKE SA belongs to the device that logs in. A device creates a new IKE SA
     /// before it deletes the old one.
     pub(super) fn is_same_device(&self, other: &IkeSa) -> bool {
-        self.sa.path.remote == other.path.remote
-            && self.sa.is_same_user(other)
-            && !other.may_have_lost_port(self.now, self.connection, self.wishes)
+        self.sa.is_same_device(other, self.connection, self.wishes)
     }
 
     /// Returns the established IKE SAs of the user who is logging in, except those that have been

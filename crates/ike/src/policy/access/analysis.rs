@@ -122,6 +122,7 @@ impl<'a> Audience<'a> {
             && (&self.identity, &self.domain) == (&later.identity, &later.domain)
             && later.anchors.is_subset(&self.anchors)
             && own.admission.includes(&other.admission)
+            && !other.stands_in_for(own)
             // The order of connections with groups decides before the algorithms do.
             && (!own.admission.groups.is_empty()
                 || other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it)))

@@ -4,15 +4,17 @@
 //! them, for example to some outer addresses. If a peer that fails a restriction went on to the next
 //! connection, adding the restriction would give that peer the rights of the other connection
 //! (invariant 7). The peer may therefore only go on to an *alternative*: a connection that the
-//! operator wrote for the same peers at other addresses.
+//! operator wrote for the same peers at other addresses. Likewise, the peers of a disabled connection
+//! may only go on to its backup tunnel.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::admission::Applicant;
 use super::evidence::Authenticated;
-use super::rules::{Breadth, Rules};
+use super::rules::{Breadth, Candidate, Choice, Rules};
 use crate::Refusal;
 use crate::diagnostics::refused::{RefusedPeer, shortened};
+use crate::exchanges::rekey_child::within;
 use crate::policy::config::{Connection, Identity};
 
 /// The reason why a connection refuses a peer that it selects.
@@ -97,9 +99,41 @@ impl Connection {
             && own.is_empty() == other.is_empty()
             && own.iter().all(|group| other.contains(group))
     }
+
+    /// Returns whether this connection may take the peers of `primary` because that is disabled: it is
+    /// a backup tunnel for the same peers, with no further networks.
+    pub(super) fn stands_in_for(&self, primary: &Self) -> bool {
+        let is_site = |it: &Self| it.pool.is_none();
+        primary.disabled
+            && !self.disabled
+            && primary.admission.awaited_level.is_none()
+            && is_site(self)
+            && is_site(primary)
+            && self.selects_no_more_than(primary)
+            && self.is_alternative_to(primary)
+            && within(&self.local_ts, &primary.local_ts)
+    }
 }
 
 impl<'a> Rules<'a> {
+    /// Selects the connection of a login like [`Self::choose`], but replaces a disabled one by a backup
+    /// tunnel that accepts the peer.
+    pub(super) fn choose_for_login<T, E>(
+        &self,
+        candidates: Vec<Candidate<'a>>,
+        mut opens: impl FnMut(&'a Connection) -> Result<Option<T>, E>,
+        suits: impl Fn(&Connection) -> bool,
+    ) -> Result<Choice<'a, T>, E> {
+        let choice = self.choose(candidates.iter().copied(), &mut opens, &suits)?;
+        let Choice::Connection(primary, _) = choice else { return Ok(choice) };
+
+        let backups = candidates.into_iter().filter(|(_, it)| it.stands_in_for(primary));
+        Ok(match self.choose(backups, opens, suits)? {
+            backup @ Choice::Connection(..) => backup,
+            Choice::Unsuitable | Choice::None => choice,
+        })
+    }
+
     /// Returns why an authenticated peer that connected to `at` may not have `chosen`, which is the
     /// first connection whose conditions it meets.
     pub(super) fn objection<'p>(

@@ -160,7 +160,7 @@ fn by_auth_payload<'a>(
             }
         }
     };
-    match rules.choose(candidates, opens, |it| it.accepts_suite(&half_open.suite))? {
+    match rules.choose_for_login(candidates, opens, |it| it.accepts_suite(&half_open.suite))? {
         Choice::Connection(connection, (proof, _))
             if rules.belongs_to_narrower(&proof, &applicant, connection, half_open.own) =>
         {
@@ -267,7 +267,7 @@ impl<'a> Rules<'a> {
         };
         let suits = |it: &Connection| suite.is_some_and(|suite| it.accepts_suite(&suite));
 
-        let Ok(choice) = self.choose(candidates, opens, suits);
+        let Ok(choice) = self.choose_for_login(candidates, opens, suits);
         (choice, skipped)
     }
 }

@@ -218,9 +218,10 @@ impl Settings {
             let login = Arc::make_mut(login);
             login.at = at;
             match self.record_format {
-                RecordFormat::Groups | RecordFormat::Hybrid | RecordFormat::Newest => {
-                    login.from = Some(from)
-                }
+                RecordFormat::Groups
+                | RecordFormat::Hybrid
+                | RecordFormat::Liveness
+                | RecordFormat::Newest => login.from = Some(from),
                 _ => login.evidence.forget_groups(),
             }
         }
@@ -301,6 +302,17 @@ impl<'a> Rules<'a> {
         exact.filter_map(move |place| connections.get(*place))
     }
 
+    /// Returns the names of the backup tunnels that may take the peers of a disabled connection.
+    pub(super) fn stand_ins(&self, primary: &Connection) -> Vec<&'a str> {
+        let places = match primary.fixed_identity() {
+            _ if !primary.disabled => None,
+            Some(identity) => self.index.exact.get(&key_of(identity)),
+            None => Some(&self.index.broad),
+        };
+        let all = places.into_iter().flatten().filter_map(|place| self.connections.get(*place));
+        all.filter(|it| it.stands_in_for(primary)).map(|it| it.name.as_str()).collect()
+    }
+
     /// Returns whether a peer with a certificate would be moved from `chosen` to a more specific
     /// connection when its SA is next checked against the configuration. That happens if the other
     /// connection trusts a CA in the verified chain but refused the login, for example because the
@@ -322,7 +334,8 @@ impl<'a> Rules<'a> {
         let opens = self.accepts_evidence(&proof.identity, evidence, None, Some(at));
         let narrower = self.candidates(limit, &proof.identity, None, Some(at));
         let peer = (&proof.identity, evidence);
-        narrower.into_iter().any(|(_, it)| opens(it) && applicant.unmet(it, peer).is_none())
+        let own = narrower.iter().find(|(_, it)| opens(it) && applicant.unmet(it, peer).is_none());
+        own.is_some_and(|(_, own)| !chosen.stands_in_for(own))
     }
 
     /// Returns the configured IKE connection with this name.

@@ -84,7 +84,7 @@ impl TablesKeeper {
         let is_changed = self.review_tunnel(child, slot, state) || change != Change::Nothing;
         self.review_proxied(child, slot, state);
         self.dirty |= self.access.has_unpublished_rules();
-        if self.unresponsive.update(spi, child.ike, state) {
+        if self.unresponsive.update(child, state, &self.configured) {
             self.replace_policy(child, state);
             self.dirty = true;
         }

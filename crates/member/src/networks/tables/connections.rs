@@ -7,7 +7,7 @@ use crate::routing::rules::RouteRules;
 use holdfast_datapath::ConnectionNetworks;
 use holdfast_ike::Start;
 use holdfast_ipsec::{
-    ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, mapped_selectors,
+    ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, TrafficSelector, mapped_selectors,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,6 +22,8 @@ pub(crate) struct ConnectionTables {
     pub(super) per_worker: Arc<BTreeSet<String>>,
     /// The routing metric of each connection whose metric is not 0. These are backup tunnels.
     pub(super) metrics: Arc<BTreeMap<String, u8>>,
+    /// The `remote_ts` of each connection that shares them with one of another metric.
+    redundant: Arc<BTreeMap<String, Vec<TrafficSelector>>>,
     /// The connections whose metric differs from that in the previous configuration, and the new
     /// connections with `per_worker`.
     pub(super) to_reorder: Arc<BTreeSet<String>>,
@@ -71,6 +73,7 @@ impl ConnectionTables {
             on_link: Arc::new(RangeWidths::new(on_link)),
             per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
             metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),
+            redundant: Arc::new(redundant_networks(connections)),
             to_reorder: Arc::default(),
             limits: Arc::new(limited.map(|it| (it.name.clone(), it.limits)).collect()),
             awaited: Arc::new(awaited),
@@ -87,6 +90,14 @@ impl ConnectionTables {
     /// Returns the routing metric of a connection.
     pub(super) fn metric(&self, connection: &str) -> u8 {
         self.metrics.get(connection).copied().unwrap_or_default()
+    }
+
+    /// Returns whether a Child SA has only a part of a network that a backup tunnel may have in full.
+    pub(crate) fn may_hide_backup(&self, connection: &str, selectors: &Selectors) -> bool {
+        let mut networks = self.redundant.get(connection).into_iter().flatten();
+        networks.any(|TrafficSelector { addresses: whole, .. }| {
+            selectors.remote.iter().any(|it| it.addresses != *whole && whole.covers(&it.addresses))
+        })
     }
 
     /// Determines which connections' security policies must be reordered, by comparing these
@@ -120,4 +131,15 @@ impl ConnectionTables {
         let width = rules.and_then(|it| it.selectors.remote_width(address));
         width.is_some_and(|width| !self.rules.has_narrower(address, width))
     }
+}
+
+fn redundant_networks(connections: &[Connection]) -> BTreeMap<String, Vec<TrafficSelector>> {
+    let mut by_networks: BTreeMap<_, Vec<&Connection>> = BTreeMap::new();
+    for site in connections.iter().filter(|it| it.pool.is_none() && !it.disabled) {
+        by_networks.entry(site.remote_networks()).or_default().push(site);
+    }
+
+    by_networks
+        .retain(|_, all| all.iter().zip(all.iter().skip(1)).any(|(a, b)| a.metric != b.metric));
+    by_networks.into_values().flatten().map(|it| (it.name.clone(), it.remote_ts.clone())).collect()
 }

@@ -71,7 +71,9 @@ impl TablesKeeper {
             });
         }
         let has_new_paths = self.routing.replace_sender(old.as_ref(), new.as_ref());
-        let policy = new.filter(|it| self.routing.tunnel_of(it.spi).is_none());
+        let policy = new.filter(|it| {
+            self.routing.tunnel_of(it.spi).is_none() && !self.unresponsive.only_receives(it.spi)
+        });
         if let Some(Sender { sa, priority, selectors, .. }) = policy.clone() {
             self.policies.insert_with_priority(priority, selectors, sa);
         }
@@ -93,8 +95,15 @@ impl TablesKeeper {
 
     /// Starts sending on a new Child SA that was held back after a rekey, because the peer has now
     /// used it.
-    pub(crate) fn confirm(&mut self, spi: Spi) {
-        self.use_held_back(|held| held.spi == spi);
+    ///
+    /// A peer may also use the loser of a rekey collision until it gets our Delete. The committed
+    /// record identifies that SA, which IKE may have forgotten already, or not have loaded yet.
+    pub(crate) fn confirm(&mut self, spi: Spi, state: &State) {
+        let is_discarded = || {
+            let record = state.child(spi).and_then(|child| state.ike_sa(child.ike));
+            record.is_some_and(|it| holdfast_ike::is_child_being_deleted(it.state.as_bytes(), spi))
+        };
+        self.use_held_back(|held| held.spi == spi && !is_discarded());
     }
 
     /// Starts sending on the Child SA that replaces the Child SA `old`, which can no longer send.

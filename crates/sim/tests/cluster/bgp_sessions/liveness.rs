@@ -88,12 +88,13 @@ fn dead_tunnel_is_withdrawn_and_shown_as_down_through_a_failover_until_its_peer_
 
 #[test]
 fn traffic_leaves_a_dead_tunnel_that_keeps_its_sas_and_returns_with_its_peer() {
-    // With another `remote_ts`, IKE does not close the first tunnel in favour of the second.
     let wider = ("'10.48.0.0/12'", "'10.48.0.0/12', '10.96.0.0/16'");
     let backup = ("name = 'b'", "name = 'b'\nmetric = 1");
-    for kind in [&[][..], &[NO_LINK, STATIC]] {
-        println!("{kind:?}");
-        let mut site = without_hold_timer(&[&[DPD, wider, backup][..], kind, kind].concat());
+    let fixed = [NO_LINK, STATIC];
+    for (networks, kind) in [(&[wider][..], &[][..]), (&[wider], &fixed), (&[], &[]), (&[], &fixed)]
+    {
+        println!("{networks:?}, {kind:?}");
+        let mut site = without_hold_timer(&[&[DPD, backup][..], networks, kind, kind].concat());
         for peer in [A, B] {
             site.announce(peer, 0..1, 0);
             site.log_in(peer);
