@@ -31,4 +31,5 @@ pub(crate) mod siblings;
 pub(crate) mod single_worker;
 pub(crate) mod slot_map;
 pub(crate) mod tables;
+pub(crate) mod trials;
 pub(crate) mod versions;

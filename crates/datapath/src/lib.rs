@@ -128,13 +128,16 @@ pub use control::tables::{
     PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetDelivery, TargetEntry,
     TargetTable, TunnelRules, VirtualRouter, next_hop,
 };
+pub use control::trials::{Trial, TrialPermit};
 pub use control::versions::Versions;
 pub use holdfast_ipsec::DropReason;
 pub use nat::{
-    NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage, SkippedPorts,
+    DeliveredFlow, NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage,
+    SkippedPorts,
 };
 pub use sharing::{CipherGroup, CipherJob};
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
+pub use state::handshakes::{HandshakeAnswer, Handshakes};
 pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 pub use state::mark::{
     MARK_KEY_LEN, MARK_OVERHEAD, MARK_OVERHEAD_V6, MarkEnds, MarkKey, MarkRefusal, Marker,

@@ -5,6 +5,7 @@ pub(crate) mod allowed;
 pub(crate) mod destinations;
 pub(crate) mod fair_share;
 pub(crate) mod flows;
+pub(crate) mod handshakes;
 pub(crate) mod holding;
 pub(crate) mod key;
 pub(crate) mod load;

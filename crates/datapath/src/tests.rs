@@ -44,6 +44,7 @@ mod ownership;
 mod proxy;
 mod reassembly;
 mod reports;
+mod resets;
 mod resume;
 mod route_based;
 mod scattered_fragments;

@@ -23,6 +23,7 @@ use crate::nodes::reassembly::Reassembly;
 use crate::nodes::routing::UnreachableLimiter;
 use crate::sharing::{CipherGroup, Sharing};
 use crate::state::flows::{FLOWS, FlowInfo};
+use crate::state::handshakes::HandshakeSample;
 use crate::state::holding::HELD_PACKETS_MIN;
 use crate::state::load::Load;
 use crate::state::parked::Parking;
@@ -195,6 +196,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
     pub(crate) flow_review: FlowReview,
+    pub(crate) handshakes: HandshakeSample,
     /// The fragments from partners to the addresses of many-to-one `map_local`.
     pub(crate) shared_fragments: FragmentTable<P::Buf, PackedFlow>,
     pub(crate) port_queue: PortQueue<P::Buf>,
@@ -242,6 +244,7 @@ impl<P: Port> Worker<P> {
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 flow_review: FlowReview::default(),
+                handshakes: HandshakeSample::new(),
                 shared_fragments: FragmentTable::new(),
                 port_queue: PortQueue::new(),
                 has_waiting: false,
@@ -554,9 +557,17 @@ impl<P: Port> Nodes<P> {
             WorkerCommand::StandBy => {
                 self.handover.cancel_report();
                 self.gate.discard_all();
+                self.handshakes.clear();
+                self.sad.stand_by()
+            }
+            WorkerCommand::ForgetFlows => {
                 self.v4.flows.clear();
                 self.v6.flows.clear();
-                self.sad.stand_by()
+                None
+            }
+            WorkerCommand::ProbeFlows(flows) => {
+                self.probe_flows(context, &flows);
+                Some(Retired::Probed(flows))
             }
             WorkerCommand::Resume { term, sas } => {
                 self.gate.discard_all();
@@ -603,6 +614,11 @@ impl<P: Port> Nodes<P> {
             WorkerCommand::ListFlows { request_id: question, from, mut flows } => {
                 let next = self.list_flows(from, context.now, &mut flows);
                 self.events.answer(WorkerEvent::Flows { request_id: question, flows, next });
+                None
+            }
+            WorkerCommand::TakeHandshakes(mut sample) => {
+                self.handshakes.take(&mut sample);
+                self.events.answer(WorkerEvent::Handshakes(sample));
                 None
             }
             WorkerCommand::Capture(tap) => self.set_tap(tap).map(Retired::Tap),

@@ -32,10 +32,7 @@ impl Member {
             WorkerEvent::InUse { spi } => {
                 sas.load_now(cx, tables, now, spi);
                 sas.note_in_use(spi);
-                // A peer may send on the loser of a rekey collision until it gets our Delete.
-                if !ike.is_closing_child(spi) {
-                    tables.confirm(spi);
-                }
+                tables.confirm(spi, cx.replica.state());
             }
             WorkerEvent::SequenceEnd { id } => {
                 // Keys retired at a failover were already logged, in one line for all SAs.
@@ -74,6 +71,11 @@ impl Member {
                 self.initiator.on_trigger_traffic(cx, now, source, destination)
             }
             WorkerEvent::NatPortsLow { holder, address } => self.nat.on_ports_low(holder, address),
+            WorkerEvent::Handshakes(sample) => {
+                targets.on_handshakes(cx, tables, now, worker, &sample);
+            }
+            WorkerEvent::AnswersLost => targets.on_answers_lost(now),
+            WorkerEvent::TrialAnswered => targets.request_handshakes(cx, now, worker),
             WorkerEvent::FlowTableFull => targets.on_flow_table_full(cx, now, worker),
             WorkerEvent::UnknownSpi { spi, source } => {
                 if self.may_begin_exchange(now) && self.ike_is_complete() {
@@ -96,7 +98,7 @@ impl Member {
             WorkerEvent::Counted { request_id, sas: counts }
                 if session_log::is_session_query(request_id) =>
             {
-                sas.on_session_bytes(cx, now, request_id, &counts)
+                sas.on_session_bytes(request_id, &counts)
             }
             WorkerEvent::Counted { request_id, sas: counts } => {
                 operations.on_counted(cx, worker, request_id, &counts)

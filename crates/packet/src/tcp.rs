@@ -1,6 +1,10 @@
 //! The parts of TCP (RFC 9293) that a load balancer needs: ports, flags and MSS clamping.
 
-use crate::field::{put, u8_at, u16_at};
+mod segment;
+
+pub use segment::EmptySegment;
+
+use crate::field::{put, u8_at, u16_at, u32_at};
 use crate::{WireError, checksum, ipv4, ipv6};
 
 /// The length of a TCP header without options, in bytes.
@@ -46,6 +50,16 @@ impl<'a> View<'a> {
     /// Returns the TCP destination port.
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
+    }
+
+    /// Returns the sequence number.
+    pub fn sequence(&self) -> u32 {
+        u32_at(self.0, 4)
+    }
+
+    /// Returns the acknowledgement number.
+    pub fn acknowledgement(&self) -> u32 {
+        u32_at(self.0, 8)
     }
 
     /// Returns the flags byte: [`FLAG_FIN`], [`FLAG_SYN`] and so on.

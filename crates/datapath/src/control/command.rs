@@ -4,6 +4,7 @@ use crate::capture::Tap;
 use crate::control::explain::Explanation;
 use crate::control::tables::PortMacs;
 use crate::state::flows::{FLOWS_LISTED_MAX, FlowInfo};
+use crate::state::handshakes::{Handshakes, SAMPLE_MAX};
 use holdfast_ipsec::{
     DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, SaCipher, SequenceRange, Spi,
 };
@@ -62,8 +63,13 @@ pub enum WorkerCommand {
         /// The new rate limiters of the inbound and the outbound SA; `None` for no limit.
         limiters: [Option<Box<Limiter>>; 2],
     },
-    /// Make all SAs dormant and remove all flows, because this member is not the owner (active node).
+    /// Make all SAs dormant, because this member is not the owner (active node).
     StandBy,
+    /// Empty the flow tables, because another member has taken over the flows.
+    ForgetFlows,
+    /// Probe these TCP connections. A connection is then reset if one of its ends no longer has it,
+    /// or if its backend has [`Keeps::Reset`](crate::Keeps::Reset).
+    ProbeFlows(Box<[FlowInfo]>),
     /// Use the installed SAs with new sequence numbers, because this member is becoming the owner.
     Resume {
         /// The Raft term of the ownership.
@@ -139,6 +145,9 @@ pub enum WorkerCommand {
         /// omitted.
         flows: Vec<FlowInfo>,
     },
+    /// Return the sample of TCP handshakes in this list, as [`WorkerEvent::Handshakes`], and begin
+    /// the next sample.
+    TakeHandshakes(Vec<Handshakes>),
     /// Start a packet capture that copies packets into this tap, or stop capturing if it is `None`.
     /// The previous tap is returned as [`Retired::Tap`].
     Capture(Option<Box<Tap>>),
@@ -174,6 +183,7 @@ impl WorkerCommand {
                 | Self::Exempt(..)
                 | Self::Transmit { .. }
                 | Self::ListFlows { .. }
+                | Self::TakeHandshakes(_)
                 | Self::Explain { .. }
                 | Self::CountSas { .. }
         )
@@ -184,6 +194,12 @@ impl WorkerCommand {
     #[must_use]
     pub fn list_flows(question: u64, from: u32) -> Self {
         Self::ListFlows { request_id: question, from, flows: Vec::with_capacity(FLOWS_LISTED_MAX) }
+    }
+
+    /// Creates a command that takes the sample of TCP handshakes, and allocates the reply.
+    #[must_use]
+    pub fn take_handshakes() -> Self {
+        Self::TakeHandshakes(Vec::with_capacity(SAMPLE_MAX))
     }
 
     /// Creates a command that asks how the packets of `flow` (from the peer to the service) would
@@ -343,6 +359,14 @@ pub enum WorkerEvent {
         /// The flow table position at which the listing continues, or `None` at the end.
         next: Option<u32>,
     },
+    /// The answer to [`WorkerCommand::TakeHandshakes`].
+    Handshakes(Vec<Handshakes>),
+    /// An avoided backend has answered a SYN. The sample should be taken now, because a failover
+    /// would move that connection until the standbys know of it. Reported once per sample.
+    TrialAnswered,
+    /// An overload has kept some answers out of the other workers' samples of TCP handshakes.
+    /// Reported once per sample.
+    AnswersLost,
     /// The answer to [`WorkerCommand::Explain`].
     Explained {
         /// The request ID from the command to predict a flow's handling.
@@ -406,6 +430,8 @@ pub enum Retired {
     Cipher(SaCipher),
     /// The list of a [`WorkerCommand::Resume`].
     Resumed(Arc<Vec<Resumed>>),
+    /// The list of a [`WorkerCommand::ProbeFlows`].
+    Probed(Box<[FlowInfo]>),
 }
 
 /// The traffic counters of an SA pair since it was installed on its workers.

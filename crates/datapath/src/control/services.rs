@@ -12,6 +12,7 @@
 use crate::control::affinity::Identities;
 use crate::control::service_map::ServiceMap;
 use crate::control::tables::{ConnectionCount, Keeps, Tables, TargetEntry};
+use crate::control::trials::Trial;
 use crate::state::placement::Arrival;
 use holdfast_ipsec::{DropReason, ServiceId};
 use holdfast_maglev::rendezvous;
@@ -28,6 +29,8 @@ pub struct BackendState {
     pub keeps: Keeps,
     /// The number of flows assigned to the backend.
     pub connections: ConnectionCount,
+    /// The test of a backend that new flows avoid because it answers no TCP handshakes.
+    pub trial: Option<Trial>,
 }
 
 /// The named services and the states of their backends. Cloning copies two pointers.
@@ -49,6 +52,7 @@ impl Services {
             weight: weight_of(*id),
             keeps: Keeps::All,
             connections: ConnectionCount::default(),
+            trial: None,
         };
         let services = map.definitions().iter();
         let backends = services.map(|it| it.backends.iter().map(state).collect()).collect();
@@ -75,6 +79,22 @@ impl Services {
     pub fn backend(&self, id: u64) -> Option<&BackendState> {
         let (service, position) = self.map.position(id)?;
         self.backends.get(service)?.get(position)
+    }
+
+    /// Returns the ID of the backend that a flow's service has on a target, if it lists the target.
+    #[must_use]
+    pub fn backend_on(&self, flow: &Flow, target: u64, in_default_service: bool) -> Option<u64> {
+        let Some(service) = self.map.find(flow) else {
+            return in_default_service.then_some(target);
+        };
+        let backends = &self.map.definitions().get(service)?.backends;
+        backends.iter().find(|(_, host)| *host == target).map(|(id, _)| *id)
+    }
+
+    /// Returns whether a flow's service resets the connections of one of its backends.
+    pub(crate) fn resets(&self, flow: &Flow) -> bool {
+        let backends = self.map.find(flow).and_then(|service| self.backends.get(service));
+        backends.is_some_and(|all| all.iter().any(|backend| backend.keeps == Keeps::Reset))
     }
 
     /// Returns the ID of the backend for a new flow of the service at position `service`.
@@ -204,13 +224,29 @@ impl Tables {
         backend.state.map_or_else(|| self.targets.table.contains(backend.id), |it| it.weight > 0)
     }
 
+    /// Returns the backend that the previous owner has listed for a flow.
+    #[inline]
+    pub(crate) fn listed_backend(&self, flow: &Flow) -> Option<u64> {
+        self.targets.inherited.as_ref()?.listed(flow)
+    }
+
+    /// Returns the backend of an existing TCP connection that is not in the flow table, if its NAT
+    /// mapping or the previous owner names one.
+    pub(crate) fn recorded_backend(&self, flow: &Flow) -> Option<u64> {
+        let mapped = if self.versions.delivers_by_nat { self.mapped_backend(flow) } else { None };
+        mapped.or_else(|| self.listed_backend(flow))
+    }
+
     /// Returns the backend for a flow. The flow keeps the backend that it has, or had before a
     /// failover, unless it must leave that backend. Otherwise its service decides, with the same
     /// result on every member.
     #[inline]
     pub(crate) fn choose(&self, known: Option<u64>, arrival: &Arrival) -> Option<Chosen<'_>> {
         let flow = &arrival.flow;
-        let had = known.or_else(|| self.targets.inherited.as_ref()?.target(arrival, self));
+        let certain = known.or_else(|| {
+            if arrival.opens { self.listed_backend(flow) } else { self.recorded_backend(flow) }
+        });
+        let had = certain.or_else(|| self.targets.inherited.as_ref()?.hashed(arrival, self));
         // A new connection must not follow an earlier flow with its ports into another service, or
         // to a backend that accepts no new flows.
         let is_syn = arrival.opens && flow.protocol() == holdfast_packet::ipv4::PROTOCOL_TCP;
@@ -223,12 +259,17 @@ impl Tables {
             Some(_) => Some(backend),
             None => self.continued(backend, flow),
         });
-        kept.filter(|backend| backend.keeps().includes(flow.protocol())).or_else(|| {
+        let stays = |backend: &Chosen<'_>| match backend.keeps() {
+            // A connection stays to be reset, unless it may well be on another backend.
+            Keeps::Reset => !arrival.opens && certain.is_some(),
+            keeps => keeps.includes(flow.protocol()),
+        };
+        kept.filter(stays).or_else(|| {
             if self.is_for_target_port(flow) {
                 return None;
             }
             let id = self.balance(&self.targets.table, &self.services, arrival)?;
-            self.backend(id).filter(|backend| backend.keeps() != Keeps::Nothing)
+            self.backend(id).filter(|backend| matches!(backend.keeps(), Keeps::All | Keeps::Tcp))
         })
     }
 
@@ -254,10 +295,7 @@ impl Tables {
             Some((service, position)) => map.definitions().get(service)?.backends.get(position)?.1,
             None => backend.id,
         };
-        let id = match map.find(flow).and_then(|service| map.definitions().get(service)) {
-            Some(new) => new.backends.iter().find(|(_, target)| *target == host)?.0,
-            None => backend.target.in_default_service.then_some(host)?,
-        };
+        let id = self.services.backend_on(flow, host, backend.target.in_default_service)?;
         let keeps = |backend: &Chosen<'_>| backend.keeps().includes(protocol);
         self.backend(id).filter(|new| keeps(&backend) && keeps(new))
     }

@@ -82,6 +82,8 @@ pub enum Keeps {
     /// No flow stays with the target (backend), because its host is gone or the deadline of its
     /// drain has passed.
     Nothing,
+    /// No flow stays with the target (backend), and its TCP connections are reset at both ends.
+    Reset,
 }
 
 impl Keeps {
@@ -91,7 +93,7 @@ impl Keeps {
         match self {
             Self::All => true,
             Self::Tcp => protocol == ipv4::PROTOCOL_TCP,
-            Self::Nothing => false,
+            Self::Nothing | Self::Reset => false,
         }
     }
 }

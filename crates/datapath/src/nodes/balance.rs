@@ -1,10 +1,9 @@
 //! Node: load balancing. Chooses the target (backend) of a flow and records it in the flow table.
 
-use crate::control::affinity::Affinity;
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
 use crate::control::services::Chosen;
-use crate::control::tables::TargetEntry;
+use crate::control::tables::{Keeps, TargetEntry};
 use crate::nodes::delivery::use_target_port;
 use crate::nodes::inner::{Connections, Inner, Parts};
 use crate::state::flows::{Closed, Inserted, Role, Syn, TargetNumber};
@@ -85,11 +84,16 @@ impl<P: Port> Nodes<P> {
             Some(Syn::Copy | Syn::AfterClose) => None,
             Some(Syn::Other) => known,
             // The lookup marks the inherited connection as established.
-            None => self
-                .adopt_inherited(context, connection, hash)
+            None => context
+                .tables
+                .listed_backend(&connection.into_flow())
+                .and_then(|listed| self.adopt_inherited(context, connection, hash, listed))
                 .filter(|_| self.lookup(context, connection, hash).is_some()),
         };
         let target = self.choose_backend(context, buf, connection, hash, before, Role::Opens)?;
+        if before.is_none() {
+            self.count_syn(context, connection, hash, 1);
+        }
         if let Some(sequence) = sequence {
             K::parts(self).connections.flows.note_syn(connection, hash, sequence, before.is_none());
         }
@@ -111,22 +115,26 @@ impl<P: Port> Nodes<P> {
     ) -> Option<&'a TargetEntry> {
         let syn = (role == Role::Opens).then(|| K::tcp_sequence(buf.bytes())).flatten();
         let backend = self.assign(context, connection, hash, before, role, syn)?;
+        if backend.keeps() == Keeps::Reset && role != Role::Datagram {
+            self.reset_both_ends(context, buf, connection, hash)?;
+        }
         if let Some(target_port) = backend.target_port {
             use_target_port::<K>(buf.bytes_mut(), target_port);
         }
         Some(backend.target)
     }
 
-    /// Enters a flow that the previous owner has listed into the flow table, and returns its
-    /// backend.
+    /// Enters a flow that had the backend `previous` under the previous owner into the flow table,
+    /// and returns its backend.
     pub(crate) fn adopt_inherited<K: Inner>(
         &mut self,
         context: &Context<'_>,
         connection: &K,
         hash: u64,
+        previous: u64,
     ) -> Option<u64> {
         let (tables, flow) = (context.tables, connection.into_flow());
-        let backend = tables.backend(tables.targets.inherited.as_ref()?.listed(&flow)?)?;
+        let backend = tables.backend(previous)?;
         let backend = tables.continued(backend, &flow)?;
         let inserted = self.remember(context, connection, hash, Role::Opens, &backend);
         inserted.then_some(backend.id)
@@ -148,7 +156,9 @@ impl<P: Port> Nodes<P> {
         let flow = connection.into_flow();
         let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
         let arrival = Arrival { flow, opens: !is_tcp || role == Role::Opens };
-        let backend = tables.choose(before, &arrival)?;
+        let is_new = before.is_none() && role == Role::Opens;
+        let trial = is_new.then(|| tables.backend(tables.admit_to_trial(&flow)?)).flatten();
+        let backend = trial.or_else(|| tables.choose(before, &arrival))?;
         if before == Some(backend.id) {
             return Some(backend);
         }
@@ -190,9 +200,7 @@ impl<P: Port> Nodes<P> {
             K::parts(self);
         // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give
         // it no more room.
-        let flow = connection.into_flow();
-        let peer =
-            Affinity::Identity.hash(&flow, tables.flow_seed, tables.peer_identities()) as u32;
+        let peer = tables.peer_digest(&connection.into_flow());
         let inserted = flows.insert(connection, hash, peer, role, backend.id, now);
         let loses_established = inserted == Inserted::EvictedEstablished
             || (inserted == Inserted::Refused && role == Role::Continues);

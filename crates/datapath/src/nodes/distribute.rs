@@ -20,7 +20,7 @@ use crate::nodes::inner::{Connections, Inner};
 use crate::nodes::outbound::OutboundBurst;
 use crate::nodes::too_big::clamp;
 use crate::state::destinations::{Destination, SourceNat};
-use crate::state::flows::{FlowTable, TargetNumber};
+use crate::state::flows::{FlowTable, Role, TargetNumber};
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
@@ -414,6 +414,9 @@ impl<P: Port> Nodes<P> {
             self.clamp_request(context, &mut buf, flow);
         }
         let delivered = self.deliver(context, buf, (flow, connection), target);
+        if role == Role::Opens && delivered != Ok(true) {
+            self.count_syn(context, connection, hash, -1);
+        }
         delivered.inspect_err(|reason| context.drop_packet(*reason)).unwrap_or(false)
     }
 
@@ -429,6 +432,10 @@ impl<P: Port> Nodes<P> {
                 connection,
                 IcmpErrorKind::PortUnreachable,
             );
+        }
+        // No other target is left to reset a connection that this worker does not know.
+        if context.tables.services.resets(&connection.into_flow()) {
+            self.reset_peer(context, buf.bytes(), connection);
         }
         context.drop_packet(reason);
     }

@@ -9,7 +9,7 @@ use holdfast_ipsec::{ChildSaParameters, Encapsulation, OutboundSa, SequenceRange
 use holdfast_packet::{Nanos, Side, frame, ipv4};
 
 /// Returns the worker that decrypts and the worker that encrypts.
-fn split(pair: &ChildSaParameters, configure: impl Fn(&mut Bench)) -> [Bench; 2] {
+pub(super) fn split(pair: &ChildSaParameters, configure: impl Fn(&mut Bench)) -> [Bench; 2] {
     let mut handoffs = Handoff::mesh(2).into_iter();
     let mut workers =
         [(); 2].map(|()| Bench::assemble_with(handoffs.next().unwrap(), 64, || Nanos::ZERO, 8_192));

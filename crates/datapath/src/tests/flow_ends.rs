@@ -1,12 +1,12 @@
-//! Tests of the end of TCP connections, and of new connections from reused source ports.
+//! Tests of the start and the end of TCP connections, and of new connections from reused source ports.
 
 use super::bench::*;
 use super::ipv6 as v6;
 use super::services::{configure, service};
 use super::workers::two_workers;
 use crate::{
-    FlowInfo, Metric, Placement, SaRef, ServiceDefinition, Services, TCP_IDLE_S, WorkerCommand,
-    WorkerEvent,
+    FlowInfo, HandshakeAnswer, Metric, Placement, SaRef, ServiceDefinition, Services, TCP_IDLE_S,
+    Trial, TrialPermit, WorkerCommand, WorkerEvent,
 };
 use holdfast_ipsec::Encapsulation;
 use holdfast_packet::tcp::{FLAG_ACK as ACK, FLAG_FIN, FLAG_RST as RST, FLAG_SYN as SYN};
@@ -110,6 +110,18 @@ impl Connection {
 
     fn is_open(&mut self) -> bool {
         flows(&mut self.bench).iter().any(|flow| flow.is_open)
+    }
+}
+
+impl Bench {
+    /// Takes the sample of handshakes, and returns each entry's port, count and answer.
+    pub(super) fn handshakes(&mut self) -> Vec<(u16, u16, Option<HandshakeAnswer>)> {
+        self.command(WorkerCommand::take_handshakes());
+        self.poll();
+        let Some(WorkerEvent::Handshakes(sample)) = self.events().pop() else {
+            panic!("no sample")
+        };
+        sample.iter().map(|it| (it.destination.port(), it.begun, it.answer)).collect()
     }
 }
 
@@ -337,5 +349,100 @@ fn reset_from_a_target_ends_the_flow_whichever_worker_receives_and_encrypts_it()
         let encrypted_here = connection.bench.sent(Side::Outside).len();
         let expected = if encrypts_itself { (1, 0) } else { (0, 1) };
         assert_eq!((encrypted_there, encrypted_here), expected);
+    }
+}
+
+#[test]
+fn handshake_sample_counts_a_connection_once_and_has_the_targets_answer() {
+    for (flags, answer) in [(SYN | ACK, HandshakeAnswer::Accepted), (RST, HandshakeAnswer::Reset)] {
+        for mut connection in Connection::of_each_kind() {
+            connection.send(SYN, OLD);
+            connection.send(SYN, OLD);
+            assert_eq!(connection.bench.handshakes(), [(80, 1, None)]);
+            connection.answer(flags);
+            assert_eq!(connection.bench.handshakes(), [(80, 0, Some(answer))]);
+        }
+    }
+}
+
+#[test]
+fn handshake_sample_omits_the_reset_of_an_established_flow_and_an_undelivered_syn() {
+    for mut connection in Connection::of_each_kind() {
+        connection.establish();
+        connection.bench.handshakes();
+        connection.answer(RST);
+
+        connection.bench.tables.targets.by_id.values_mut().for_each(|it| it.mac = None);
+        connection.bench.publish();
+        let syn = connection.packet(&header(PORT, 80, SYN, NEW), false);
+        let sealed = connection.bench.peer.seal(&syn);
+        assert!(connection.bench.inbound(&[sealed]).is_empty());
+        assert_eq!(connection.bench.handshakes(), []);
+    }
+}
+
+#[test]
+fn syn_ack_that_another_worker_encrypts_reaches_the_handshake_sample_or_is_reported_lost() {
+    let pair = parameters(0, Encapsulation::Esp);
+    let [bench, mut encrypting] = super::directions::split(&pair, |_| ());
+    let mut connection = Connection { bench, is_v6: false, target_port: 80, target: MacAddr::ZERO };
+    connection.send(SYN, OLD);
+    encrypting.receive(Side::Inside, &connection.reply(SYN | ACK));
+    encrypting.poll();
+    assert_eq!(encrypting.sent(Side::Outside).len(), 1);
+
+    connection.bench.poll();
+    assert_eq!(connection.bench.handshakes(), [(80, 1, Some(HandshakeAnswer::Accepted))]);
+
+    for _ in 0..=crate::HANDOFF_RING {
+        encrypting.outbound(&[]);
+        encrypting.receive(Side::Inside, &connection.reply(SYN | ACK));
+    }
+    let events = encrypting.events();
+    assert_eq!(events.iter().filter(|it| matches!(it, WorkerEvent::AnswersLost)).count(), 1);
+
+    encrypting.receive(Side::Inside, &connection.reply(RST));
+    encrypting.poll();
+    for _ in 0..crate::HANDOFF_RING / holdfast_packet::BURST {
+        connection.bench.poll();
+    }
+    assert!(!connection.is_open(), "the SYN-ACKs have left no room for the reset");
+}
+
+#[test]
+fn avoided_backend_gets_one_connection_of_a_peer_for_each_permit() {
+    let [.., mut connection] = Connection::of_each_kind();
+    let avoided = connection.send(SYN, OLD);
+    connection.send(RST, OLD + 1);
+    connection.close_target(avoided);
+    let permit = TrialPermit::default();
+    let services = Arc::make_mut(&mut connection.bench.tables.services.backends);
+    for state in Arc::make_mut(&mut services[0]).iter_mut().filter(|it| it.weight == 0) {
+        state.trial = Some(Trial { weight: 1, permit: permit.clone() });
+    }
+    connection.bench.publish();
+
+    for is_trial in [false, true, false] {
+        if is_trial {
+            permit.renew();
+        }
+        assert_eq!(connection.establish() == avoided, is_trial);
+        let events = connection.bench.events();
+        assert_eq!(events.iter().any(|it| matches!(it, WorkerEvent::TrialAnswered)), is_trial);
+        connection.send(RST, OLD + 1);
+    }
+    assert_eq!([permit.admit(7), permit.admit(8)], [true, false], "one more peer may try");
+}
+
+#[test]
+fn handshake_with_gue_delivery_is_sampled() {
+    for mut connection in Connection::of_each_kind() {
+        for target in connection.bench.tables.targets.by_id.values_mut() {
+            target.delivery = crate::TargetDelivery::Marked(super::targets::marker());
+        }
+        connection.bench.publish();
+        connection.establish();
+        assert_eq!(connection.bench.metric(Metric::Marked), 2);
+        assert_eq!(connection.bench.handshakes(), [(80, 1, Some(HandshakeAnswer::Accepted))]);
     }
 }

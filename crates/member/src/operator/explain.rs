@@ -13,7 +13,7 @@ use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::operator::sa_list::child_sa;
 use crate::operator::targets::TargetReply;
-use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureCode, ResponseKind, Step};
+use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureCode, Problem, ResponseKind, Step};
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_ike::IkeSpi;
@@ -130,6 +130,8 @@ struct Findings {
     /// The flow's previous target, or the target it would have if all were in service, if different
     /// from `target`.
     passed_over: Option<TargetReply>,
+    /// The finding that `target` answers no TCP handshakes in the flow's service.
+    silence: Option<Problem>,
 }
 
 /// A pending query to the workers that have the flow's SAs. If several pairs protect the same
@@ -232,6 +234,7 @@ impl Member {
     fn as_backend(&self, targets: &[TargetReply], id: TargetId) -> Option<TargetReply> {
         let (target, service) = self.cx.config.backend(id)?;
         let reply = targets.iter().find(|reply| reply.id == target.id)?.clone();
+        let reply = TargetReply { silent: self.targets.is_silent(id), ..reply };
         let Some(service) = service else { return Some(reply) };
         let status = self.backend_status(id)?;
         Some(TargetReply {
@@ -315,6 +318,9 @@ impl Member {
             named: named.cloned(),
             local: target.as_ref().is_some_and(|target| target.member == Some(self.cx.config.id)),
             target,
+            silence: explanation
+                .target
+                .and_then(|id| self.targets.silence_problem(config, TargetId(id))),
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),
             explanation,
         };

@@ -97,6 +97,11 @@ pub(super) fn timers(tasks: &mut impl Tasks) {
             m.exchanges.note_refused(&mut m.cx.out, now, refused);
         }
     });
+    tasks.timer(
+        Full,
+        |m| m.targets.silence_due(&m.cx),
+        |m, now| m.targets.review_silence(&mut m.cx, &mut m.tables, now),
+    );
     tasks.watch(Always, |m| m.operations.due(), |m, now| m.operations.expire(&mut m.cx, now));
 }
 
@@ -163,6 +168,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         |m, now| m.tables.nat.review_some(&mut m.cx, &m.tables.slots, now),
     );
     tasks.watch(Always, |m| m.nat.due(&m.cx), Member::advance_nat);
+    tasks.walk(Walk::Connections, Granting, |m| m.history.due(&m.cx), Member::record_connections);
     tasks.watch(Always, never, Member::wake_bgp);
     tasks.walk(Walk::Bgp, SpeaksBgp, Member::bgp_due, Member::advance_bgp);
     tasks.watch(Always, never, Member::release_datagrams);
@@ -190,7 +196,12 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
     tasks.watch(
         Owner,
         |m| Some(m.targets.scan_due()),
-        |m, now| m.targets.scan_flows(&mut m.cx, &m.tables, &mut m.ike, now),
+        |m, now| m.targets.scan_flows(&mut m.cx, &m.tables, &mut m.succession, &mut m.ike, now),
+    );
+    tasks.timer(
+        Always,
+        |m| m.targets.transfer_due(),
+        |m, now| m.targets.on_transfer_timeout(&mut m.cx, now),
     );
     tasks.watch(Always, never, Member::release_datagrams);
     tasks.watch(Always, never, Member::release_bgp);

@@ -103,7 +103,12 @@ fn to_target(findings: &Findings) -> Journey {
         steps.push(step("way", delivery(target, findings.local)));
     }
     let arrives = findings.target.as_ref().map_or("", |target| &target.name);
-    finished(steps, end, findings, arrives)
+    let mut journey = finished(steps, end, findings, arrives);
+    if let Some(silence) = findings.silence.as_ref().filter(|_| end.is_ok()) {
+        journey.outcome = format!("Packets go to {arrives}, but {}.", silence.what);
+        journey.next_action.clone_from(&silence.next_action);
+    }
+    journey
 }
 
 fn to_peer(findings: &Findings) -> Journey {
@@ -243,6 +248,7 @@ const fn fault(target: &TargetReply) -> &'static str {
         TargetReply { up: false, .. } => "does not answer ARP",
         TargetReply { draining: true, .. } => "is draining",
         TargetReply { weight: 0, .. } => "has weight 0",
+        TargetReply { silent: true, .. } => "answers no TCP handshakes",
         TargetReply { open: false, .. } => "is unhealthy or has not acknowledged the current owner",
         _ => "now has a smaller share of the load-balancing table",
     }
