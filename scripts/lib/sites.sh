@@ -116,3 +116,10 @@ active_directory() {
   build_for_sites
   step "site directory" run_sites directory "$@"
 }
+
+# real_servers [PART...]: follows docs/services.md with a database and web servers.
+real_servers() {
+  step "Patroni and nginx" install_packages postgresql patroni python3-etcd python3-psycopg2 etcd-server nginx curl dnsmasq-base
+  build_for_sites
+  step "site servers" run_sites servers "$@"
+}

@@ -9,16 +9,16 @@
 import shutil
 from dataclasses import dataclass
 
-from gateway import HTTP, LAPTOP, is_open, router_of
+from gateway import HTTP, LAPTOP, is_open
 from harness.clients import Client, Download, start_web_server
 from harness.failure import eventually, expect
 from harness.manual import Manual, Procedure
 from harness.site import REPOSITORY, Machine, Site, shell
-from lab import CONFIG, NEW
+from lab import CONFIG
+from office import DOMAIN, RESOLVER, add_host, add_router, start_cluster, wait_for_owner
 
 PAGE, RECIPE = "users.md", "Active Directory"
-FLOATING, WEB, RADIUS, CONTROLLER = "10.0.1.100", "10.0.1.20", "10.0.1.30", "10.0.1.31"
-DOMAIN = "office.example.org"
+WEB, RADIUS, CONTROLLER = "10.0.1.20", "10.0.1.30", RESOLVER
 PASSWORD, SECRET = "Of-no-value-1", "a-secret-of-no-value"
 HTTPS, LDAP = 443, 389
 EXAMPLES = "/usr/share/doc/holdfast/examples/active-directory"
@@ -69,23 +69,6 @@ class Office:
         expect("EAP/FAIL" in log or "AUTH_FAILED" in log, f"{user} was not refused:\n{log}")
 
 
-def wait_for_owner(members: list[Machine]) -> Machine:
-    def find() -> Machine:
-        owners = [it for it in members if it.init and it.ask("status")["role"] == "owner"]
-        expect(owners, "no member is the owner")
-        return owners[0]
-
-    return eventually(find)
-
-
-def add_host(site: Site, name: str, address: str) -> Machine:
-    network = "internet" if address == LAPTOP else "lan"
-    machine = site.add_host(name, {network: address}, f"ip route add default via {router_of(address)}")
-    machine.append("/etc/hosts", f"127.0.0.1 localhost\n{address} {name}.{DOMAIN} {name}\n{FLOATING} vpn.example.org")
-    machine.append("/etc/resolv.conf", f"nameserver {CONTROLLER}")
-    return machine
-
-
 def start_controller(site: Site) -> Machine:
     controller = add_host(site, "dc", CONTROLLER)
     controller.run(PRIVATE_DIRECTORIES)
@@ -121,37 +104,8 @@ def start_radius_server(site: Site, recipe: Procedure) -> None:
     eventually(lambda: server.run(recipe.quote("wbinfo --ping-dc")))
 
 
-def start_daemon(member: Machine) -> None:
-    """The emulated systemd reads no drop-in, which the unit needs to share an interface."""
-    member.run(f"mkdir -p /run/holdfast; holdfastd --config {CONFIG} </dev/null >{member.disk}/holdfastd.log 2>&1 &")
-    eventually(lambda: member.run("holdfast config log"))
-
-
-def start_cluster(site: Site) -> list[Machine]:
-    members = [add_host(site, f"vm{number + 1}", f"10.0.1.1{number}") for number in range(3)]
-    for member in members:
-        member.run(f"apt install {site.package(NEW)}")
-
-    first, *others = members
-    first.run(f"holdfast init --public vpn.example.org --floating {FLOATING} --no-start")
-    start_daemon(first)
-    wait_for_owner(members[:1])
-    for member in others:
-        invitation = first.start("holdfast cluster invite")
-        joining = member.start(invitation.wait_for(r"(holdfast join \S+)\n")[1] + " --no-start")
-        joining.wait_for("waiting until you start")
-        start_daemon(member)
-        joining.finish()
-        invitation.finish()
-    return members
-
-
 def build(site: Site, manual: Manual) -> Office:
-    networks: dict[str, str | None] = {"internet": router_of(LAPTOP), "lan": router_of(WEB)}
-    for name in networks:
-        site.add_network(name)
-    router = site.add_host("router", networks, "sysctl -q -w net.ipv4.ip_forward=1")
-    router.run(f"ip rule add iif eth0 to {WEB} prohibit")
+    add_router(site)
     start_web_server(add_host(site, "web", WEB), f"{HTTP} {HTTPS}")
 
     controller = start_controller(site)

@@ -35,6 +35,7 @@ import network_manager
 import package_upgrade
 import packages
 import rpm_guest
+import servers
 import upgrade
 import vm
 import zones
@@ -64,7 +65,7 @@ REPEATED_LINES = 60
 # The sites that run only when they are named.
 TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point, "guest": guest, "api": api_clients, "arm64": arm64}
 TRIALS |= {"package_upgrade": package_upgrade, "rpm": rpm_guest}
-TRIALS |= {"netplan": netplan, "network_manager": network_manager, "directory": directory}
+TRIALS |= {"netplan": netplan, "network_manager": network_manager, "directory": directory, "servers": servers}
 # The sites that install the Debian package in containers, with their pages.
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cloud.md", "balancer": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
@@ -98,7 +99,7 @@ def parse_arguments() -> argparse.Namespace:
     known = [part.__name__ for part in (SITES | TRIALS)[arguments.site].PARTS] if arguments.site else []
     if not set(arguments.parts) <= set(known):
         parser.error(f"the parts of {arguments.site} are: {', '.join(known)}")
-    if arguments.site in PACKAGED | TRIALS and arguments.site not in ("api", "directory") and not arguments.debian:
+    if arguments.site in PACKAGED | TRIALS and arguments.site not in ("api", "directory", "servers") and not arguments.debian:
         parser.error(f"site {arguments.site} {NEEDS_DEBIAN}")
     return arguments
 
