@@ -206,7 +206,8 @@ impl BgpSession {
 }
 
 fn dropped(session: u64, routes: Arc<BgpSession>) -> Option<Effect> {
-    (routes.received_count() > 0).then_some(Effect::BgpRoutesDropped { session, routes })
+    let has_routes = routes.received_count() > 0 || routes.record.connected_route().is_some();
+    has_routes.then_some(Effect::BgpRoutesDropped { session, routes })
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -286,9 +287,15 @@ impl Bgp {
         }
         let mut shared = self.remove(id).unwrap_or_default();
         let session = Arc::make_mut(&mut shared);
+        let connected = [&session.record, record].map(BgpRecord::connected_route);
         session.record = record.clone();
         let effects = steps.filter_map(|(index, step)| session.apply(id, index, step, self.counts));
-        let effects = effects.collect();
+        let mut effects: Vec<_> = effects.collect();
+        if connected[0] != connected[1] {
+            let prefixes = connected.into_iter().flatten().map(|(prefix, _)| prefix).collect();
+            effects.push(Effect::BgpRoutesChanged { session: id, prefixes });
+        }
+
         self.counts.received += session.received_count();
         self.counts.announced += session.announced.len();
         self.sessions.insert(id, shared);
@@ -312,6 +319,14 @@ impl State {
 }
 
 impl BgpRecord {
+    /// Returns the neighbour's address as a prefix, and the Unix time at which the session was
+    /// established, or `None` while the session is down.
+    #[must_use]
+    pub fn connected_route(&self) -> Option<(IpNet, u64)> {
+        let address: std::net::IpAddr = self.address.parse().ok()?;
+        self.is_established.then_some((address.into(), self.since_unix_s))
+    }
+
     /// Returns the digest by which an owner knows whether a prefix must be announced again. It
     /// changes with the AS path, and with every route refresh that the neighbour requests.
     #[must_use]

@@ -36,7 +36,7 @@ use holdfast_ipsec::{ConnectionId, Spi};
 use holdfast_packet::Nanos;
 use ipnet::IpNet;
 use prefixes::{Addresses, after, beyond};
-use rib::{Path, Rib};
+use rib::{Claim, Path, Rib};
 use rules::RouteRules;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -75,6 +75,7 @@ pub(crate) struct Routing {
     reserved: Addresses,
     tunnels: BTreeMap<TunnelId, Tunnel>,
     tunnel_of: BTreeMap<Spi, TunnelId>,
+    by_connection: BTreeSet<(ConnectionId, TunnelId)>,
     changed_tunnels: BTreeSet<TunnelId>,
     rib: Rib,
     fib: Fib,
@@ -292,11 +293,10 @@ impl Routing {
                 let part =
                     routed.and_then(|it| it.mapped_parts.range(beyond(last)).next().copied());
                 let session = state.bgp().session(id.0);
-                session
-                    .and_then(|it| Some(it.received_after(last).next()?.0))
-                    .into_iter()
-                    .chain(part)
-                    .min()
+                let learned = session.and_then(|it| Some(it.received_after(last).next()?.0));
+                let connected = routed.into_iter().flat_map(|it| it.connected_routes(session));
+                let connected = connected.map(|(prefix, _)| prefix).filter(|it| Some(*it) > last);
+                connected.chain(learned).chain(part).min()
             }
         };
         wanted.into_iter().chain(self.rib.prefix_after(id, last)).min()
@@ -305,34 +305,32 @@ impl Routing {
     /// Returns the path that a tunnel should have for a prefix, with the prefix after mapping.
     fn wanted(&self, id: TunnelId, origin: IpNet, state: &State) -> Option<(IpNet, Path)> {
         if let Some(routed) = self.rules.of_static(id) {
-            let path = Path {
-                connection: routed.id,
-                origin,
-                announced: origin,
-                as_path_len: 0,
-                origin_code: 0,
-                med: 0,
-                since: 0,
-            };
+            let path = Path::unannounced(routed.id, origin, Claim::Static);
             return routed.statics.contains(&origin).then_some((origin, path));
         }
-        let routed =
-            self.rules.get(self.live_tunnel(id).filter(|it| it.has_link())?.connection_id)?;
-        let (session, is_part) =
-            (state.bgp().session(id.0)?, routed.mapped_parts.contains(&origin));
-        let (announced, route) =
-            std::iter::successors(Some(origin), |it| it.supernet().filter(|_| is_part))
-                .take_while(|it| *it == origin || routed.import(*it).is_ok())
-                .find_map(|it| Some((it, session.route(it)?)))?;
-        let (as_path_len, med) = (route.path.as_path.len() as u32, route.path.med);
-        let path = Path {
-            connection: routed.id,
-            origin,
-            announced,
-            as_path_len,
-            origin_code: route.path.origin,
-            med,
-            since: route.since,
+
+        let tunnel = self.live_tunnel(id).filter(|it| it.has_link())?;
+        let routed = self.rules.get(tunnel.connection_id)?;
+        let session = state.bgp().session(id.0);
+        let connected = routed.connected_routes(session).find(|(prefix, _)| *prefix == origin);
+        let connected = connected.map(|(_, claim)| claim);
+
+        let is_part = routed.mapped_parts.contains(&origin);
+        let learned = std::iter::successors(Some(origin), |it| it.supernet().filter(|_| is_part))
+            .take_while(|it| *it == origin || routed.import(*it).is_ok())
+            .find_map(|it| Some((it, session?.route(it)?)));
+
+        let path = match learned {
+            Some((announced, route)) => Path {
+                connection: routed.id,
+                origin,
+                announced: Some(announced),
+                as_path_len: route.path.as_path.len() as u32,
+                origin_code: route.path.origin,
+                med: route.path.med,
+                claim: connected.unwrap_or(Claim::Learned(route.since)),
+            },
+            None => Path::unannounced(routed.id, origin, connected?),
         };
         Some((routed.import(origin).ok()?, path))
     }

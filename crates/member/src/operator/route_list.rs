@@ -46,11 +46,20 @@ impl Member {
     /// Among several routes, that of the `chosen` tunnel is described.
     pub(super) fn route_to(&self, address: IpAddr, chosen: Option<TunnelId>) -> Option<String> {
         let views = self.tables.routing.routes_to(address);
+        if views.is_empty() {
+            let name = self.tables.routing.connection_with_unrouted_link(address)?;
+            let host = IpNet::from(address);
+            // A tunnel with a different `remote_ts` would no longer be a backup.
+            return Some(format!(
+                "none; add this link address, {host}, to `remote_ts` of {name} and of its backup tunnels"
+            ));
+        }
+
         let view = views.iter().find(|it| chosen.is_none_or(|chosen| chosen == it.tunnel))?;
         let Route { connection, as_path, med, reason, state, .. } = self.route(view);
         let origin = match view.announced {
             Some(_) => format!("learned with AS path {as_path:?} and MED {med}"),
-            None => "static".to_owned(),
+            None => view.origin().to_owned(),
         };
         let verdict = match chosen {
             Some(_) if view.status == RouteStatus::Down => format!("; {reason}"),
@@ -93,7 +102,7 @@ impl Member {
             connection: view.connection.to_string(),
             peer_id: tunnel.map(|it| it.identity.clone()).unwrap_or_default(),
             site: site.unwrap_or_default().to_owned(),
-            origin: if view.announced.is_some() { "bgp" } else { "static" }.to_owned(),
+            origin: view.origin().to_owned(),
             metric: view.metric.into(),
             as_path: path.map(|it| it.as_path.clone()).unwrap_or_default(),
             med: view.med,
@@ -206,6 +215,7 @@ mod tests {
             Some(RouteView {
                 prefix,
                 announced: None,
+                is_connected: false,
                 tunnel,
                 connection: tunnel.0.to_string().into(),
                 metric: 0,

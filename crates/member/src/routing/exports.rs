@@ -76,8 +76,8 @@ impl Routing {
             let routed =
                 self.rules.get(self.tunnels.get(&id).filter(|it| it.is_up())?.connection_id)?;
             routed.owned.first_in(prefix, &self.reserved)?;
-            let learned = routed.options.uses_bgp.then_some((id, path.announced));
-            Some((path.since, routed.claimant_of(id), (path.cost(routed), &routed.name, learned)))
+            let learned = path.announced.map(|announced| (id, announced));
+            Some((path.claim, routed.claimant_of(id), (path.cost(routed), &routed.name, learned)))
         });
         let paths: Vec<_> = paths.collect();
         // A waiting spoke must not replace the holder's AS path with one that the neighbour refuses.

@@ -10,23 +10,37 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A route through one tunnel. A static route has zeros as its attributes.
+/// A path's right to its addresses. The site with the lowest claim holds them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Claim {
+    Static,
+    /// The peer has had this link address since a Unix time, which is 0 if it is configured.
+    Connected(u64),
+    /// The peer has announced the prefix since the log entry with this index.
+    Learned(u64),
+}
+
+/// A route through one tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Path {
     pub(super) connection: ConnectionId,
     /// The prefix before any mapping, or the prefix by which the rules know a static route.
     pub(super) origin: IpNet,
     /// The prefix by which the BGP session knows the route. It contains `origin`.
-    pub(super) announced: IpNet,
+    pub(super) announced: Option<IpNet>,
     pub(super) as_path_len: u32,
     /// The ORIGIN attribute, which counts only with `trust_routes`.
     pub(super) origin_code: u32,
     pub(super) med: u32,
-    /// The index of the log entry that first had the route.
-    pub(super) since: u64,
+    pub(super) claim: Claim,
 }
 
 impl Path {
+    /// Returns a static or connected route.
+    pub(super) const fn unannounced(connection: ConnectionId, origin: IpNet, claim: Claim) -> Self {
+        Self { connection, origin, announced: None, as_path_len: 0, origin_code: 0, med: 0, claim }
+    }
+
     /// Returns the criteria that order the paths of one prefix. The lowest wins, and then the
     /// connection's name and the tunnel's ID decide.
     pub(super) fn cost(&self, routed: &Routed) -> (u8, u32, u32, u32, bool) {
@@ -166,16 +180,20 @@ impl Rib {
             }
         }
         let claims =
-            candidates.iter().map(|(_, routed, id, it)| (it.since, routed.claimant_of(*id)));
-        let Some((_, holder)) = claims.min() else { return choice };
+            candidates.iter().map(|(_, routed, id, it)| (it.claim, routed.claimant_of(*id)));
+        let Some((claim, holder)) = claims.min() else { return choice };
         candidates.sort_by_key(|&(cost, routed, id, _)| (cost, &routed.name, id));
         let (mut rank, mut previous) = (0, None);
         let lowest = candidates.first().map(|(cost, ..)| *cost);
         for (cost, routed, id, path) in candidates {
             if routed.claimant_of(id) != holder {
-                choice.waiting.push((id, path.origin));
+                // A summary that contains another peer's link address is no conflict.
+                let is_host = path.origin.prefix_len() == path.origin.max_prefix_len();
+                if !matches!(claim, Claim::Connected(_)) || is_host {
+                    choice.waiting.push((id, path.origin));
+                }
                 if is_start && Some(cost) == lowest {
-                    choice.refused = Some((id, path.announced));
+                    choice.refused = Some((id, path.announced.unwrap_or(path.origin)));
                 }
             } else if choice.hops.len() < limits::ROUTE_TUNNELS_MAX
                 && choice.hops.iter().all(|(other, _)| *other != id)

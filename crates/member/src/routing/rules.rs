@@ -5,9 +5,11 @@ use super::TunnelId;
 use super::prefixes::{
     Addresses, after, between, beyond, end_of_run, last_of, prefixes_of, range_of,
 };
+use super::rib::Claim;
 use super::tunnels::digest;
 use crate::config::Traffic;
 use crate::{BgpPeering, Connection};
+use holdfast_cluster::BgpSession;
 use holdfast_ike::Routing;
 use holdfast_ipsec::{
     AddressRange, ConnectionId, ConnectionOptions, PrefixMap, RangeWidths, RankedRange, Selectors,
@@ -16,6 +18,7 @@ use holdfast_ipsec::{
 use holdfast_packet::Side;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The reason why the import filter ignores an announced prefix.
@@ -101,6 +104,36 @@ impl Routed {
 
     pub(super) fn trusts_routes(&self) -> bool {
         self.bgp.as_ref().is_some_and(|it| it.trust_routes)
+    }
+
+    /// Returns the link addresses of a BGP peer, which routers do not announce. On a link that several
+    /// spokes share, only the `session` shows which address a spoke has.
+    pub(super) fn connected_routes(
+        &self,
+        session: Option<&BgpSession>,
+    ) -> impl Iterator<Item = (IpNet, Claim)> {
+        let routes = self.options.links.iter().filter_map(move |link| match link.peer {
+            Some(peer) => Some((IpNet::from(peer), 0)),
+            None => session?.record.connected_route().filter(|(it, _)| link.is_peer(it.addr())),
+        });
+
+        routes
+            .filter(|(prefix, _)| self.routes_link_address(prefix.addr()))
+            .map(|(prefix, since)| (prefix, Claim::Connected(since)))
+    }
+
+    /// Returns whether `remote_ts` contains a link address. Unrelated tunnels reuse link-local
+    /// addresses, so a wider network does not count for them.
+    pub(super) fn routes_link_address(&self, address: IpAddr) -> bool {
+        let is_link_local = |address| match address {
+            IpAddr::V4(address) => address.is_link_local(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        let mut ranges = self.selectors.remote.iter().map(|it| it.addresses);
+
+        ranges.any(|it| {
+            it.contains(address) && (!is_link_local(address) || is_link_local(it.first()))
+        })
     }
 
     /// Applies the import filter, and returns the prefix as the inside network sees it.
@@ -197,6 +230,10 @@ impl RouteRules {
 
     pub(super) fn get(&self, connection: ConnectionId) -> Option<&Routed> {
         self.connections.get(&connection)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Routed> {
+        self.connections.values()
     }
 
     pub(super) fn of_static(&self, tunnel: TunnelId) -> Option<&Routed> {

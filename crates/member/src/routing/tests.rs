@@ -254,3 +254,13 @@ fn pool_is_announced_only_while_one_of_its_connections_is_enabled() {
         assert_eq!(routing.exports_after(None).count(), usize::from(is_announced));
     }
 }
+
+#[test]
+fn tunnels_of_a_connection_are_indexed_until_their_last_child_sa_ends() {
+    let Fixture { mut routing, ids, .. } =
+        Fixture::new(&[("a", net("10.1.0.0/16")), ("b", net("10.2.0.0/16"))]);
+    assert_eq!(Vec::from_iter(routing.tunnels_of("1").map(|(id, _)| id)), [ids[1]]);
+
+    routing.remove(child(1).inbound_spi);
+    assert_eq!((routing.tunnels_of("1").count(), routing.by_connection.len()), (0, 1));
+}

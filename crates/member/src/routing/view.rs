@@ -1,6 +1,7 @@
 //! Describes routes and refused announcements for the operator.
 
-use super::rib::Path;
+use super::rib::{Claim, Path};
+use super::rules::Routed;
 use super::{Routing, Tunnel, TunnelId};
 use holdfast_cluster::State;
 use holdfast_ike::{Refusal, RefusedPeer, identity_of};
@@ -27,8 +28,10 @@ pub(crate) enum RouteStatus {
 pub(crate) struct RouteView {
     /// The prefix as the inside network sees it.
     pub(crate) prefix: IpNet,
-    /// The prefix as the peer announced it, or `None` for a static route.
+    /// The prefix as the peer announced it, or `None` if it did not.
     pub(crate) announced: Option<IpNet>,
+    /// Whether the prefix is the link address of a BGP peer.
+    pub(crate) is_connected: bool,
     pub(crate) tunnel: TunnelId,
     pub(crate) connection: Arc<str>,
     pub(crate) metric: u8,
@@ -38,6 +41,17 @@ pub(crate) struct RouteView {
     pub(crate) preferred: Option<TunnelId>,
     /// The number of lookups that it took to find the status.
     pub(crate) effort: usize,
+}
+
+impl RouteView {
+    /// Returns where the route comes from, as the API names it.
+    pub(crate) const fn origin(&self) -> &'static str {
+        match self.announced {
+            Some(_) => "bgp",
+            None if self.is_connected => "connected",
+            None => "static",
+        }
+    }
 }
 
 impl Routing {
@@ -52,6 +66,13 @@ impl Routing {
     pub(crate) fn routes_to(&self, address: IpAddr) -> Vec<RouteView> {
         let paths = self.rib.covering(address).take(crate::limits::ROUTES_PER_ADDRESS_SHOWN_MAX);
         paths.filter_map(|(key, path)| self.view(*key, path)).collect()
+    }
+
+    /// Returns a connection whose peer has this link address, although `remote_ts` leaves it out.
+    pub(crate) fn connection_with_unrouted_link(&self, address: IpAddr) -> Option<&str> {
+        let is_peer = |it: &&Routed| it.options.links.iter().any(|link| link.is_peer(address));
+        let routed = self.rules.all().find(is_peer)?;
+        (!routed.routes_link_address(address)).then_some(&routed.name)
     }
 
     fn view(&self, (prefix, tunnel): (IpNet, TunnelId), path: &Path) -> Option<RouteView> {
@@ -76,7 +97,8 @@ impl Routing {
         };
         Some(RouteView {
             prefix,
-            announced: routed.options.uses_bgp.then_some(path.announced),
+            announced: path.announced,
+            is_connected: matches!(path.claim, Claim::Connected(_)),
             tunnel,
             connection: Arc::clone(&routed.name),
             metric: routed.metric,

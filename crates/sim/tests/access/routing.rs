@@ -226,6 +226,54 @@ fn link_answers_500_pings_a_second_in_their_own_tunnel_and_reflects_echo_replies
     }
 }
 
+#[test]
+fn bgp_peers_use_their_own_link_addresses_without_announcing_them() {
+    const LINKS: &str = "remote_ts = ['10.48.0.0/12', '169.254.0.0/16']\n";
+    let [first, second] = [0, 1].map(|device| {
+        let (peer, network) = (link_of(device), 47 + device);
+        format!("link_peer = '{peer}'\nremote_ts = ['10.{network}.0.0/16', '{peer}/32']\n")
+    });
+    let numbered = settings(&[&[BGP, &first], &[BGP, &second]]);
+    let shared = settings(&[&[BGP, LINKS, "remote_id = '*.example'\n"]]);
+
+    for settings in [numbered, shared] {
+        let mut cluster = start(settings, 2);
+        // One router redistributes its connected networks.
+        announce(&mut cluster, 0, [Range::prefix([169, 254, 0, 0], 16)], 0);
+        announce(&mut cluster, 1, [VPC], 0);
+
+        for _ in 0..2 {
+            for device in 0..2 {
+                let address = link_of(device).octets();
+                assert_eq!(receiver(&mut cluster, address), Some(device));
+                assert!(may_send(&mut cluster, device, address));
+                assert!(!may_send(&mut cluster, 1 - device, address));
+            }
+            fail_over(&mut cluster, 0..2);
+        }
+        cluster.check_invariants().unwrap();
+    }
+}
+
+#[test]
+fn link_local_address_of_a_bgp_peer_gets_no_route_unless_remote_ts_names_it() {
+    for remote_ts in [CLOUD, "remote_ts = ['0.0.0.0/0']\n"] {
+        let mut cluster = start(settings(&[&[BGP, remote_ts]]), 1);
+        announce(&mut cluster, 0, [VPC], 0);
+
+        assert!(may_send(&mut cluster, 0, SERVER));
+        assert!(!may_send(&mut cluster, 0, link_of(0).octets()));
+
+        let reply = cluster.request(OperatorRequest::Api(RequestKind::Explain(ExplainRequest {
+            protocol: ipv4::PROTOCOL_ICMP.into(),
+            source: link_of(0).to_string(),
+            destination: HOST.to_string(),
+            ..Default::default()
+        })));
+        assert!(format!("{reply:?}").contains("/32, to `remote_ts` of c100 and of its backup"), "{reply:?}");
+    }
+}
+
 const SPOKES: &str =
     "remote_id = '*.example'\nremote_ts = ['10.64.0.0/10']\nforward_to_peers = true\n";
 
@@ -479,13 +527,9 @@ fn addresses_of_a_disabled_partner_go_only_to_its_backup_tunnel() {
             }
         }
 
-        // A BGP filter may also contain hosts behind the inside router.
         let before = dropped(&cluster, DropReason::ConnectionDisabled);
         arrival(&mut cluster, (Some(3), packet([172, 20, 0, 9], SERVER)));
-        assert_eq!(
-            dropped(&cluster, DropReason::ConnectionDisabled) - before,
-            u64::from(kind != BGP)
-        );
+        assert_eq!(dropped(&cluster, DropReason::ConnectionDisabled) - before, 1);
 
         cluster.apply(&with("", DISABLED)).unwrap();
         cluster.await_review();
