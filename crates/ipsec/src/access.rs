@@ -269,6 +269,20 @@ fn is_site((range, width): &RankedRange) -> bool {
     width >> host_bits == 0
 }
 
+/// Returns whether a remote network is at least a /8 or a whole block of private addresses. As a BGP
+/// filter, it does not say which addresses are the partner's.
+fn is_whole_block((range, width): &RankedRange) -> bool {
+    let host_bits = match range.first() {
+        IpAddr::V4(address) => match address.octets() {
+            [172, 16..=31, ..] => 20,
+            [192, 168, ..] => 16,
+            _ => 24,
+        },
+        IpAddr::V6(_) => 120,
+    };
+    *width >= (1 << host_bits) - 1
+}
+
 /// The options of an IKE connection that decide how its packets are routed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConnectionOptions {
@@ -340,7 +354,7 @@ pub struct RuleBook {
     enclosed: RangeWidths,
     /// The parts of `remote` that are neither BGP filters nor wider than a site.
     sites: RangeWidths,
-    /// The parts of `sites` that disabled connections have.
+    /// The parts of `remote` that disabled connections have, unless they stand for "anywhere".
     disabled_sites: RangeWidths,
     /// The remote ranges of the enabled tunnels, or nothing without `disabled_sites`.
     enabled: RangeWidths,
@@ -452,11 +466,13 @@ impl RuleBook {
         self.enclosed = RangeWidths::new(selectors.flat_map(|it| it.enclosed_local_runs()));
 
         let fixed = tunnels.clone().filter(|it| !it.options.learns_routes);
-        let sites = fixed.clone().flat_map(|it| it.selectors.remote_runs());
+        let sites = fixed.flat_map(|it| it.selectors.remote_runs());
         self.sites = RangeWidths::new(sites.filter(is_site));
 
-        let disabled = fixed.filter(|it| it.options.is_disabled);
-        let disabled = disabled.flat_map(|it| it.selectors.remote_runs());
+        let disabled = tunnels.clone().filter(|it| it.options.is_disabled).flat_map(|it| {
+            let runs = it.selectors.remote_runs();
+            runs.filter(|run| !it.options.learns_routes || !is_whole_block(run))
+        });
         self.disabled_sites = RangeWidths::new(disabled.filter(is_site));
         if !self.disabled_sites.is_empty() {
             let enabled = tunnels.filter(|it| !it.options.is_disabled);
@@ -471,7 +487,7 @@ impl RuleBook {
         self.has_rules_to_peers
     }
 
-    /// Returns whether `address` is [in a site](Self::is_in_site) of a disabled connection, and no
+    /// Returns whether `address` is in a remote network of a disabled connection, and no
     /// enabled connection, such as a backup tunnel, owns the address.
     #[must_use]
     pub fn is_in_disabled_site(&self, address: IpAddr) -> bool {

@@ -104,7 +104,13 @@ impl Model<'_> {
     pub(crate) fn is_in_disabled_site(self, address: Ipv4Addr) -> bool {
         let all =
             |disabled| self.config.connections.iter().filter(move |it| it.disabled == disabled);
-        let Some(size) = all(true).filter_map(|it| site_size(it, address)).min() else {
+        let private = [Range::prefix([172, 16, 0, 0], 12), Range::prefix([192, 168, 0, 0], 16)];
+        let block = private.iter().find(|it| it.contains(address)).map_or(1 << 24, |it| it.size());
+        let size_of = |it: &Connection| match it.has_bgp() {
+            true => narrowest(it, &it.remote_ts, address).filter(|size| *size < block),
+            false => site_size(it, address),
+        };
+        let Some(size) = all(true).filter_map(size_of).min() else {
             return false;
         };
         let mut others = all(false).filter_map(|it| narrowest(it, &it.remote_ts, address));
