@@ -4,6 +4,7 @@
 mod api;
 mod backup;
 mod capture;
+mod check_flags;
 mod client;
 mod cluster;
 mod config;

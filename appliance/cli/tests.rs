@@ -219,6 +219,17 @@ Drops           none
 }
 
 #[test]
+fn status_does_not_call_a_silent_target_down() {
+    let mut status = samples::status();
+    status.targets[0].silent = true;
+    let out = status_of(&status, &["status"]).out;
+    assert!(out.contains("1 of 2 up") && out.contains("  silent: "), "{out}");
+
+    status.targets[1].mac.clear();
+    assert!(status_of(&status, &["status"]).out.contains("down or silent: "));
+}
+
+#[test]
 fn cli_status_output_always_fits_one_screen() {
     for sas in [0, 3, 5_000] {
         for status in [
@@ -612,6 +623,7 @@ fn cli_list_commands_have_stable_json_field_names() {
             "open",
             "open_flows",
             "open_flows_complete",
+            "silent",
             "sockets",
             "waiting_ms",
             "weight",

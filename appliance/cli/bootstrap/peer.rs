@@ -55,7 +55,7 @@ pub(super) fn targets(cluster: &str, service: &Service) -> String {
     let mut text = format!(
         "#!/bin/sh
 # Configures this host as a target (backend server) of the cluster {cluster}.
-# Run this script as root after every boot: the settings are not persistent.
+# Run this script as root after every boot, as with the systemd unit in docs/targets.md.
 set -e
 sysctl -q -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2
 ip address replace {common}/32 dev lo

@@ -1,13 +1,14 @@
 //! `holdfast service`: lists, configures and drains the load-balanced services.
 
 mod edit;
+mod servers;
 #[cfg(test)]
 mod tests;
 
-use crate::cli::answer::Outcome;
-use crate::cli::entries::{Shown, remove};
+use crate::cli::answer::{Fault, Outcome};
+use crate::cli::entries::Shown;
 use crate::cli::lists::{ListOptions, Screen};
-use crate::cli::render::{Column, Table, Width, dash, duration};
+use crate::cli::render::{Column, Table, Width, dash, duration, escape};
 use crate::cli::request::{self, call, unexpected_response};
 use crate::cli::settings::{ChangeOptions, seconds};
 use crate::cli::shards::{Row, Shards};
@@ -19,6 +20,7 @@ use holdfast_api::{
 };
 use holdfast_options::daemon::service::SECTION;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -26,7 +28,7 @@ pub(super) enum Command {
     ///
     /// The default service gets the traffic that no named service matches. HEALTHY counts the
     /// targets that are healthy and not draining. CHECK in the second table is the result of the
-    /// service's health check. Only the owner counts flows.
+    /// service's health check, and the reasons for failed checks follow. Only the owner counts flows.
     #[command(after_help = examples!["holdfast service list", "holdfast service list --where name=web --watch"])]
     List(ListOptions),
     /// Show a service's options.
@@ -41,6 +43,7 @@ pub(super) enum Command {
     /// `default_service`. If that would empty a default service that has addresses, the command needs
     /// --keep-in-default or --leave-default.
     #[command(after_help = examples![
+        "holdfast service add shop --address 10.200.0.1 --port 80 --server 10.0.1.40 --server 10.0.1.41",
         "holdfast service add web --address 10.200.0.1 --protocol tcp --port 443 \\",
         "  --target web1 --target web2=3 --check tcp:443",
         "holdfast service add dns --address 10.200.0.1 --port 53 --target web2 --backup web1",
@@ -52,10 +55,12 @@ pub(super) enum Command {
     #[command(after_help = examples![
         "holdfast service set web --target web1 --backup web2 --affinity peer",
         "holdfast service set web --unset backup --unset affinity",
+        "holdfast service set web --server 10.0.1.42",
     ])]
     Set(Box<ServiceArguments>),
     /// Remove a service from all members.
     ///
+    /// Servers that were added without a name are removed with their last service.
     /// The command refuses while the `allow` list of a connection names the service.
     #[command(after_help = examples!["holdfast service remove web"])]
     Remove {
@@ -98,21 +103,21 @@ pub(super) fn run(shards: &Shards, command: Command, screen: &mut Screen<'_>) ->
         Command::Show { name } => Shown::fetch(socket, SECTION, require_named(&name)?)?.answer(),
         Command::Add(arguments) => edit::add(socket, &arguments),
         Command::Set(arguments) => edit::set(socket, &arguments),
-        Command::Remove { name, options } => {
-            remove(socket, SECTION, require_named(&name)?, &options)
-        }
+        Command::Remove { name, options } => edit::remove(socket, &name, &options),
         Command::Drain { service, target, deadline } => drain(service, target, true, deadline),
         Command::Undrain { service, target } => drain(service, target, false, None),
     }
 }
 
+fn services(socket: &Path) -> Result<Vec<BalancedService>, Fault> {
+    match call(socket, RequestKind::ServiceList(ServiceListRequest::default()))? {
+        ResponseKind::ServiceList(list) => Ok(list.services),
+        _ => Err(unexpected_response()),
+    }
+}
+
 fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
-    let (mut list, coverage) = shards.rows(|socket| {
-        match call(socket, RequestKind::ServiceList(ServiceListRequest::default()))? {
-            ResponseKind::ServiceList(list) => Ok(list.services),
-            _ => Err(unexpected_response()),
-        }
-    })?;
+    let (mut list, coverage) = shards.rows(services)?;
     let picked = view.pick_rows(&mut list, "service");
     Ok(picked
         .complete(coverage.answer(tables(&list, width), &BTreeMap::from([("services", &list)]))?))
@@ -123,7 +128,12 @@ fn tables(services: &[Row<BalancedService>], width: Width) -> String {
     if services.is_empty() {
         return "A witness knows no services. Run the command on another member.".to_owned();
     }
-    let overview = Table::new(width, services)
+
+    // After `holdfast init`, the default service has neither addresses nor targets.
+    let is_used = |it: &Row<BalancedService>| !it.addresses.is_empty() || !it.targets.is_empty();
+    let has_used = services.iter().any(is_used);
+    let shown: Vec<_> = services.iter().filter(|it| is_used(it) || !has_used).collect();
+    let overview = Table::new(width, &shown)
         .shard_column(|row| row.shard)
         .column(Column::Text("NAME"), |it| &it.name)
         .column(Column::Text("ADDRESSES"), |it| it.addresses.join(","))
@@ -157,7 +167,14 @@ fn tables(services: &[Row<BalancedService>], width: Width) -> String {
         })
         .column(Column::Number("FLOWS"), |row| row.1.connections)
         .render();
-    format!("{}\n\n{targets}", overview.trim_end())
+
+    // Lines of their own keep long reasons whole, and FLOWS in the last column for scripts.
+    let failures = rows.iter().filter_map(|(service, target, shard)| {
+        let (name, reason) = (&target.name, target.failure.as_ref()?);
+        let place = shard.map(|it| format!(" on shard {it}")).unwrap_or_default();
+        Some(format!("\n{}", escape(&format!("Target {name} fails in {service}{place}: {reason}"))))
+    });
+    format!("{}\n\n{targets}{}", overview.trim_end(), String::from_iter(failures))
 }
 
 /// Formats a service's protocols, ports and backend port for `holdfast service list`, such as

@@ -183,8 +183,8 @@ impl StatusScreen {
             return;
         }
         let name = |target: &holdfast_api::Target| escape(&target.name);
-        let down: Vec<_> =
-            status.targets.iter().filter(|target| target.mac.is_empty()).map(name).collect();
+        let down = status.targets.iter().filter(|target| target.mac.is_empty() || target.silent);
+        let down: Vec<_> = down.map(name).collect();
         let draining: Vec<_> =
             status.targets.iter().filter(|target| target.draining).map(name).collect();
         let up = status.targets.len().saturating_sub(down.len());
@@ -195,9 +195,13 @@ impl StatusScreen {
         }
         self.field("Targets", &line, 1);
         if !down.is_empty() {
-            const DOWN: &str = "down: ";
-            let list = abbreviated_list(&down, VALUE_COLUMNS.saturating_sub(DOWN.len()));
-            self.field("", &format!("{DOWN}{list}"), 1);
+            let label = match status.targets.iter().filter(|target| target.mac.is_empty()).count() {
+                0 => "silent: ",
+                unreachable if unreachable < down.len() => "down or silent: ",
+                _ => "down: ",
+            };
+            let list = abbreviated_list(&down, VALUE_COLUMNS.saturating_sub(label.len()));
+            self.field("", &format!("{label}{list}"), 1);
         }
     }
 

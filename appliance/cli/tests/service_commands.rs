@@ -1,4 +1,4 @@
-//! Tests of `holdfast service list`, `drain` and `undrain`.
+//! Tests of `holdfast service list`, `add`, `drain` and `undrain`.
 
 use super::*;
 use holdfast_api::{BalancedService, ServiceDrain, ServiceList, ServiceListRequest, ServiceTarget};
@@ -25,6 +25,7 @@ fn pages() -> [ResponseKind; 2] {
         targets: vec![
             ServiceTarget {
                 passes_check: Some(false),
+                failure: Some("status 503".into()),
                 connections: 7,
                 ..target("web1", "failing")
             },
@@ -50,13 +51,27 @@ fn service_list_joins_its_pages_and_shows_each_service_and_its_targets() {
         "SERVICE  TARGET  ROLE     WEIGHT  STATE    CHECK    FLOWS",
         "web      web1    regular       1  failing  failing      7",
         "web      spare   backup        1  up       ok           0",
+        "",
+        "Target web1 fails in web: status 503",
     ];
     assert_eq!(ran.out.lines().collect::<Vec<_>>(), lines);
 
     let json = against_all(pages(), &["service", "list", "--json", "--where", "name=web"]).0.json();
     assert_eq!(keys(&json), ["services"]);
     assert_eq!(json["services"][0]["target_port"], 8_443);
+    assert_eq!(json["services"][0]["targets"][0]["failure"], "status 503");
     assert_eq!(json["services"][0]["targets"][1]["backup"], true);
+}
+
+#[test]
+fn unused_default_service_is_listed_only_in_json() {
+    let mut pages = pages();
+    if let ResponseKind::ServiceList(first) = &mut pages[0] {
+        first.services[0].addresses.clear();
+    }
+
+    assert!(!against_all(pages.clone(), &["service", "list"]).0.out.contains("default"));
+    assert!(against_all(pages, &["service", "list", "--json"]).0.out.contains("default"));
 }
 
 #[test]
@@ -71,4 +86,15 @@ fn service_drain_and_undrain_send_the_service_the_target_and_the_deadline() {
         let drain = ServiceDrain { service, target, draining, deadline_s };
         assert_eq!((ran.exit, asked), (Exit::Ok, Some(RequestKind::ServiceDrain(drain))));
     }
+}
+
+#[test]
+fn service_with_servers_needs_an_address_if_the_default_service_has_none() {
+    let default = BalancedService { name: "default".into(), ..BalancedService::default() };
+    let list = ServiceList { services: vec![default], next: None };
+    let answers = [ResponseKind::Settings(Box::default()), ResponseKind::ServiceList(list)];
+
+    let ran = against_each(answers.into(), &["service", "add", "web", "--server", "10.0.1.20:80"]);
+    assert_eq!(ran.exit, Exit::Usage);
+    assert!(ran.stderr.contains("add --address"), "{}", ran.stderr);
 }

@@ -171,6 +171,7 @@ mod tests {
         for line in [
             r#"healthy_targets{service="web"} 0.0"#,
             r#"healthy_targets{service="dns"} 1.0"#,
+            r#"min_healthy_targets{service="web"} 1.0"#,
             r#"target_healthy{service="web",target="host1"} 0.0"#,
             r#"target_healthy{service="dns",target="host1"} 1.0"#,
             r#"target_draining{service="web",target="host1"} 1.0"#,

@@ -104,18 +104,29 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.into_iter().map(drop).collect()
 }
 
-/// Returns the status page's rows for the load-balanced services, those with the fewest healthy
-/// targets first. Returns no rows if no named service is configured, because they would repeat the
+/// Returns the status page's rows for the load-balanced services, the least healthy
+/// first. Returns no rows if no named service is configured, because they would repeat the
 /// table of targets.
 fn services(services: &[BalancedService]) -> Vec<Value> {
     if services.iter().all(|it| it.name == crate::config::DEFAULT_SERVICE) {
         return Vec::new();
     }
     let mut services: Vec<_> = services.iter().collect();
-    services.sort_by_key(|it| it.healthy_targets);
+    services.sort_by_key(|it| (it.state == "ok", it.healthy_targets));
     let row = |it: &BalancedService| {
         let connections: u64 = it.targets.iter().map(|target| target.connections).sum();
-        json!({ "name": it.name, "healthy": it.healthy_targets, "targets": it.targets.len(), "connections": connections })
+        let failures = it.targets.iter().filter_map(|target| {
+            let unexplained = (!target.healthy).then_some(&target.state);
+            Some(format!("{}: {}", target.name, target.failure.as_ref().or(unexplained)?))
+        });
+        json!({
+            "name": it.name,
+            "state": it.state,
+            "healthy": it.healthy_targets,
+            "targets": it.targets.len(),
+            "connections": connections,
+            "failures": Vec::from_iter(failures),
+        })
     };
     services.into_iter().map(row).collect()
 }
@@ -126,6 +137,7 @@ fn target(it: &Target) -> Value {
         it if it.mac.is_empty() => "down",
         it if it.draining => "draining",
         it if !it.open => "closed",
+        it if it.silent => "silent",
         _ => "up",
     };
     json!({ "name": it.name, "state": state, "weight": it.weight, "connections": it.connections })
@@ -240,6 +252,25 @@ mod tests {
         let page = html(&data(&Ok(Arc::new(sample)), &History::default()));
         assert!(!page.contains("</script><b>") && page.contains("\\u003c/script>\\u003cb>x"));
         assert!(!page.contains(DATA) && !page.contains("http://") && !page.contains("https://"));
+    }
+
+    #[test]
+    fn status_page_shows_why_the_targets_of_a_service_fail() {
+        let target = |name: &str, state: &str, failure: Option<&str>| holdfast_api::ServiceTarget {
+            name: name.into(),
+            state: state.into(),
+            healthy: state == "up",
+            failure: failure.map(str::to_owned),
+            ..<_>::default()
+        };
+        let targets = vec![
+            target("a", "up", None),
+            target("b", "failing", Some("status 503")),
+            target("c", "silent", None),
+        ];
+
+        let rows = services(&[BalancedService { targets, ..<_>::default() }]);
+        assert_eq!(rows[0]["failures"], json!(["b: status 503", "c: silent"]));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub enum VacateCause {
     Silent,
     /// The target's service has been down for the grace period. TCP connections stay on the target.
     Unhealthy,
+    /// The target fails a health check in a service with `reset_on_failure`.
+    Reset,
     /// The deadline that the operator set for draining the target has passed.
     Deadline,
 }
@@ -210,6 +212,13 @@ pub enum MemberEvent {
         /// Whether the target (backend server) is now draining, that is, gets no new flows.
         draining: bool,
     },
+    /// A target answers none of the peers' TCP handshakes, or no longer counts as silent.
+    TargetSilent {
+        /// The name of the target, with its named service.
+        target: String,
+        /// The service's address and port at which the target is silent; `None` when that ends.
+        destination: Option<SocketAddr>,
+    },
     /// Existing flows must be moved from a load-balancing target to other targets.
     TargetVacated {
         /// The name of the target (backend server) whose flows must move to other targets.
@@ -237,6 +246,8 @@ pub enum MemberEvent {
         ports: u32,
         /// Whether the address lacks ports. Otherwise the peer's user has its share.
         is_address_full: bool,
+        /// The host that has most of the peer's ports, if only that host's flows are dropped.
+        host: Option<Ipv4Addr>,
     },
     /// A worker's flow table lost an established TCP connection. Reported once a minute at most.
     FlowTableFull {

@@ -7,7 +7,7 @@
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Message {
-    #[prost(oneof = "message::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 255, 256")]
+    #[prost(oneof = "message::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 20, 21, 255, 256")]
     pub body: ::core::option::Option<message::Body>,
 }
 /// Nested message and enum types in `Message`.
@@ -63,6 +63,15 @@ pub(crate) mod message {
         /// A standby has applied one NatMappings message.
         #[prost(message, tag = "16")]
         NatAck(super::NatAck),
+        /// The targets that do not answer TCP handshakes, from the owner. Sent from feature level 33.
+        #[prost(message, tag = "17")]
+        Silence(super::SilenceReport),
+        /// The new owner's request for the previous owner's flows. Sent from feature level 33.
+        #[prost(message, tag = "20")]
+        AskOpenFlows(super::OpenFlowsRequest),
+        /// One part of the flows that were open at a switchover.
+        #[prost(message, tag = "21")]
+        OpenFlows(super::OpenFlowsPart),
         /// An operator's revocation, forwarded to the leader. Sent from feature level 25.
         #[prost(message, tag = "255")]
         Revoke(super::Revoke),
@@ -340,6 +349,49 @@ pub struct PlacementPart {
     #[prost(fixed64, repeated, tag = "8")]
     pub fully_listed: ::prost::alloc::vec::Vec<u64>,
 }
+/// The new owner's request for one part of the flows that were open at a switchover.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenFlowsRequest {
+    /// The previous owner's epoch.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The last flow received so far.
+    #[prost(message, optional, tag = "2")]
+    pub after: ::core::option::Option<PlacedFlow>,
+    /// The sender has all parts.
+    #[prost(bool, tag = "3")]
+    pub done: bool,
+}
+/// One part of the flows that were open at a switchover.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenFlowsPart {
+    /// The previous owner's epoch.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The next flows, in ascending order. Those of NAT delivery may be left out.
+    #[prost(message, repeated, tag = "2")]
+    pub flows: ::prost::alloc::vec::Vec<OpenFlow>,
+    #[prost(bool, tag = "3")]
+    pub last: bool,
+    /// The IDs of the targets that may have further flows. Only the last part has them.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub untracked: ::prost::alloc::vec::Vec<u64>,
+    /// The seconds after which those further flows would have timed out.
+    #[prost(uint32, tag = "5")]
+    pub untracked_s: u32,
+}
+/// A flow that was open at a switchover.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenFlow {
+    #[prost(message, optional, tag = "1")]
+    pub flow: ::core::option::Option<PlacedFlow>,
+    /// The seconds after which the flow counts as ended if it stays silent.
+    #[prost(uint32, tag = "2")]
+    pub timeout_s: u32,
+}
 /// The ID and weight of a target.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -366,6 +418,35 @@ pub struct PlacedFlow {
     pub destination_port: u32,
     #[prost(fixed64, tag = "6")]
     pub target: u64,
+}
+/// The owner's findings from the peers' TCP handshakes. Each report replaces the previous one.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SilenceReport {
+    /// The backends that answer nobody.
+    #[prost(message, repeated, tag = "1")]
+    pub silent: ::prost::alloc::vec::Vec<SilentBackend>,
+    /// The backends that fail for some peers only.
+    #[prost(message, repeated, tag = "2")]
+    pub ignoring: ::prost::alloc::vec::Vec<SilentBackend>,
+}
+/// A backend that leaves TCP handshakes unanswered.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SilentBackend {
+    #[prost(fixed64, tag = "1")]
+    pub backend: u64,
+    /// The service's address and port.
+    #[prost(string, tag = "2")]
+    pub destination: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub answers_other_ports: bool,
+    /// Whether new flows avoid the backend, as far as its service allows that.
+    #[prost(bool, tag = "4")]
+    pub is_avoided: bool,
+    /// The names of the affected peers, for an entry of `ignoring`.
+    #[prost(string, tag = "5")]
+    pub peers: ::prost::alloc::string::String,
 }
 /// A forwarded configuration request.
 #[derive(Eq)]

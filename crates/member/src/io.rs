@@ -112,6 +112,13 @@ pub enum Input {
         /// The message or connection change from the target's agent.
         event: TargetEvent,
     },
+    /// A health check is about to be reported as failed, or now fails for another reason.
+    CheckFailure {
+        /// The ID of the target, or of the target in one service.
+        target: TargetId,
+        /// The reason to show to the operator.
+        reason: String,
+    },
     /// The daemon has parsed the cluster-wide configuration that [`Output::ReadSettings`] gave it.
     SettingsRead {
         /// The reason why the member's state machine asked the daemon to parse the cluster-wide

@@ -122,6 +122,7 @@ mod apply;
 mod bgp;
 mod census;
 mod config;
+mod connection_history;
 mod context;
 mod crls;
 mod disconnects;
@@ -159,9 +160,10 @@ mod tests;
 mod workers;
 
 pub use config::{
-    Addresses, Backend, BgpConfig, BgpPeering, Check, Connection, Delivery, InsideNeighbor,
-    MemberConfig, MovedBy, NatConfig, Probes, ServiceConfig, SharedConfig, SourceNat,
-    SuccessionPolicy, Takeback, TargetConfig, Traffic,
+    Addresses, Backend, BgpConfig, BgpPeering, Check, CheckTiming, Connection, Delivery,
+    HealthCheck, HttpCheck, InsideNeighbor, MemberConfig, MovedBy, NatConfig, Probes,
+    ServiceConfig, ServicePolicy, SharedConfig, SourceNat, SuccessionPolicy, Takeback,
+    TargetConfig, Traffic,
 };
 pub use crls::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 pub use error::MemberError;

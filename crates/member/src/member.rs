@@ -2,6 +2,7 @@
 
 use crate::bgp::Speaker;
 use crate::config::MemberConfig;
+use crate::connection_history::ConnectionHistory;
 use crate::context::{Context, Outputs};
 use crate::crls::CrlKeeper;
 use crate::disconnects::Disconnects;
@@ -68,6 +69,7 @@ pub struct Member {
     pub(crate) steering: SteeringCheck,
     pub(crate) targets: Targets,
     pub(crate) operations: Operations,
+    pub(crate) history: ConnectionHistory,
     pub(crate) crls: CrlKeeper,
     /// The configuration that all members share.
     pub(crate) settings: SettingsKeeper,
@@ -139,6 +141,7 @@ impl Member {
             targets: Targets::new(&config, &seed),
             succession: Succession::new(now, &config, Self::process_of(&seed)),
             operations: Operations::default(),
+            history: ConnectionHistory::default(),
             crls: CrlKeeper::default(),
             settings: SettingsKeeper::new(now, &config),
             now,
@@ -258,6 +261,9 @@ impl Member {
             }
             Input::Target { target, event } => {
                 self.targets.on_event(&mut self.cx, &mut self.tables, now, target, event)
+            }
+            Input::CheckFailure { target, reason } => {
+                self.tables.balancer.record_failure(target, reason)
             }
             Input::SettingsRead { purpose, outcome } => {
                 self.on_settings_read(now, purpose, outcome)
@@ -433,6 +439,7 @@ impl Member {
             speaker: _,
             steering: _,
             operations: _,
+            history: _,
         } = self;
         let subscribers: [&mut dyn Subscriber; 9] =
             [networks, exchanges, initiator, targets, tables, nat, sas, succession, crls];

@@ -231,7 +231,7 @@ impl Member {
         resumption.deleted.iter().for_each(|sa| self.marks.forget(*sa));
         self.tables.reload_rest(self.cx.replica.state());
         self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
-        let (weights, inherited) = self.targets.inherit_connections(&self.cx, now);
+        let (weights, inherited) = self.targets.inherit_connections(&mut self.cx, now);
         self.tables.begin_ownership(
             now,
             &self.cx.config,
@@ -252,6 +252,9 @@ impl Member {
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.initiator.begin_ownership(&mut self.cx, now);
         self.targets.begin_ownership(now, owner.epoch);
+        if let Some(previous) = previous.filter(|_| is_planned) {
+            self.targets.expect_flows(&self.cx, now, previous);
+        }
         let state = self.cx.replica.state();
         let child_sas = state.children().len();
         self.settings.begin_sweep();
@@ -280,6 +283,8 @@ impl Member {
         self.networks.stop_announcing();
         self.nat.end_ownership(&self.cx, &mut self.tables.nat);
         self.targets.end_ownership();
+        let is_planned = self.succession.has_suspended_workers();
+        self.targets.leave_flows(&mut self.cx, now, owner.epoch, is_planned);
         self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
     }
 }

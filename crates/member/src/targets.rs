@@ -5,6 +5,7 @@ pub(crate) mod announcements;
 mod overflow;
 pub(crate) mod placement;
 pub(crate) mod retention;
+pub(crate) mod silence;
 mod stale_drains;
 
 use crate::config::MemberConfig;
@@ -26,6 +27,7 @@ pub(crate) struct Targets {
     mark_secret: MarkSecret,
     placements: Placements,
     overflows: Overflows,
+    silence: silence::Silence,
     /// A digest of the service addresses that were announced to the targets (backend servers).
     addresses_digest: u64,
     stale_drains: stale_drains::StaleDrains,
@@ -42,6 +44,7 @@ impl Targets {
             mark_secret: MarkSecret::draw(seed),
             placements: Placements::default(),
             overflows: Overflows::default(),
+            silence: silence::Silence::default(),
             addresses_digest: announcements::addresses_digest(config),
             stale_drains: stale_drains::StaleDrains::default(),
             next_agent_round: Nanos::ZERO,
@@ -52,7 +55,7 @@ impl Targets {
     /// the previous owner.
     pub(crate) fn inherit_connections(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         now: Nanos,
     ) -> (&[(u64, u32)], Arc<Placement>) {
         self.placements.inherit(cx, now)
@@ -61,12 +64,14 @@ impl Targets {
     /// Starts announcing this member as the owner to all targets.
     pub(crate) fn begin_ownership(&mut self, now: Nanos, epoch: Epoch) {
         self.notices.begin(now, epoch);
+        self.silence.begin_ownership(now);
         self.mark_secret.forget_proposal();
     }
 
     /// Stops announcing this member as the owner to the targets.
     pub(crate) fn end_ownership(&mut self) {
         self.notices.end();
+        self.silence.end_ownership();
     }
 
     /// Returns the time at which the next announcement of the active node to a target (backend

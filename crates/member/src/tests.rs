@@ -8,7 +8,7 @@ mod moved_sessions;
 mod probes;
 mod sa_changes;
 mod scale;
-mod service_commands;
+pub(crate) mod service_commands;
 mod settings;
 mod shared_slots;
 mod sizes;

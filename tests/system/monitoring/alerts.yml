@@ -205,6 +205,19 @@ tests:
         exp_samples:
           - { labels: '{service="web"}', value: 1 }
 
+  - name: a drained target and a service that needs no target are not reported
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_target_up{job="holdfast", target="web1"}', values: 0x3 }
+      - { series: 'holdfast_target_draining{job="holdfast", target="web1"}', values: 1x3 }
+      - { series: 'holdfast_notices_by_code{job="holdfast", code="drained_target_failed"}', values: 1x3 }
+      - { series: 'holdfast_service_healthy_targets{job="holdfast", service="replica"}', values: 0x3 }
+      - { series: 'holdfast_service_min_healthy_targets{job="holdfast", service="replica"}', values: 0x3 }
+    promql_expr_test:
+      - expr: ALERTS{target!=""} or ALERTS{service!=""} or ALERTS{code!=""}
+        eval_time: 2m
+        exp_samples: []
+
   - name: a stalled disk is reported after a minute, and a short restart is not
     interval: 15s
     input_series:

@@ -176,6 +176,5 @@ def service_job(lab: Gateway) -> None:
 
     with standby_of(lab) as vm:
         steps = job(lab, "services.md", "Balance a web service")
-        steps.run(vm, "holdfast target add")
         steps.run(vm, "holdfast service add")
         eventually(lambda: lab.laptop.run(f"{traffic(lab.laptop)} reach 10.200.0.1 {HTTP} web web2"))

@@ -1,13 +1,15 @@
-//! Builds the configuration changes of `holdfast service add` and `holdfast service set`.
+//! Builds the configuration changes of `holdfast service add`, `set` and `remove`.
 
+use super::servers::{Server, Servers, is_unnamed};
 use crate::cli::answer::{Fault, Outcome};
-use crate::cli::entries::{OptionEdits, edit_request, entries_of, entry_of};
+use crate::cli::commands::check_flags::CheckFlags;
+use crate::cli::entries::{OptionEdits, edit_request, entries_of, entry_of, removal};
 use crate::cli::render::escape;
 use crate::cli::settings::{ChangeOptions, change, find, preview};
 use crate::config::DEFAULT_SERVICE;
 use crate::config::edit::{Entry, setting_name};
 use clap::Args;
-use holdfast_api::{ChangeSettings, FindingCode, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, FindingCode, Setting, Settings};
 use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,21 +38,36 @@ pub(in crate::cli::commands) struct ServiceArguments {
     /// The port on which the targets listen, if it differs from the service's only port.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     target_port: Option<u16>,
-    /// A regular target, optionally with its weight in this service. May be repeated, and replaces
-    /// all regular targets.
+    /// Add a server as a target with NAT delivery. May be repeated. By default, a new service with
+    /// servers has only tcp, a tcp check and --avoid-silent-targets.
+    #[arg(long = "server", value_name = "[NAME=]ADDRESS[:PORT]", value_delimiter = ',')]
+    servers: Vec<Server>,
+    /// Take the target with this name or address out of the service. May be repeated.
+    #[arg(long = "remove-server", value_name = "SERVER")]
+    removed: Vec<String>,
+    /// A regular target or a server's address, optionally with its weight in this service. May be
+    /// repeated, and replaces all regular targets.
     #[arg(long = "target", value_name = "NAME[=WEIGHT]")]
     targets: Vec<String>,
     /// A target that gets new flows only while no regular target is healthy. May be repeated, and
     /// replaces all backup targets. `--unset backup` removes them.
     #[arg(long = "backup", value_name = "NAME[=WEIGHT]")]
     backups: Vec<String>,
-    /// The health check of each target, such as tcp:443, http:80/health, dns:53/www.example.org or
-    /// udp:514.
-    #[arg(long)]
-    check: Option<String>,
-    /// The host name that an http or tls health check asks for.
-    #[arg(long, value_name = "NAME")]
-    check_host: Option<String>,
+    #[command(flatten)]
+    check: CheckFlags,
+    /// The number of healthy targets that the service needs. `holdfast status` then ignores that
+    /// others fail the service's check.
+    #[arg(long, value_name = "COUNT")]
+    min_healthy: Option<u32>,
+    /// Whether unhealthy targets get new flows while no target is healthy.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    fail_open: Option<bool>,
+    /// Whether a failed check resets the target's connections.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    reset_on_failure: Option<bool>,
+    /// Whether new flows avoid a target that answers no TCP handshakes.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    avoid_silent_targets: Option<bool>,
     /// The flows that go to the same target.
     #[arg(long, value_parser = ["flow", "peer", "identity"])]
     affinity: Option<String>,
@@ -72,12 +89,22 @@ pub(super) struct Edit {
     pub(super) request: ChangeSettings,
     /// Whether no target remains in the default service, which an earlier daemon does not report.
     pub(super) empties_default: bool,
+    /// Whether servers are added to a service that has no address of its own.
+    inherits_addresses: bool,
 }
 
 /// Adds or updates a service. The change is not strict, but emptying the default service has always
 /// needed consent.
 pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
-    let Edit { request, empties_default } = prepare(&fetch(socket)?, arguments)?;
+    let Edit { request, empties_default, inherits_addresses } =
+        prepare(&fetch(socket)?, arguments)?;
+    if inherits_addresses && !has_default_address(socket)? {
+        return Err(Fault::usage(
+            format!("service {:?} needs an address", arguments.name),
+            "add --address with an address that is unused in your networks, such as 10.200.0.1",
+        ));
+    }
+
     let (options, code) = (arguments.options(), FindingCode::DefaultServiceEmptied.name());
 
     if !options.consent.accept.iter().any(|it| it == code) {
@@ -95,6 +122,11 @@ pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
     change(socket, request, &options, &setting_name(service::SECTION, &arguments.name))
 }
 
+fn has_default_address(socket: &Path) -> Result<bool, Fault> {
+    let services = super::services(socket)?;
+    Ok(services.iter().any(|it| it.name == DEFAULT_SERVICE && !it.addresses.is_empty()))
+}
+
 /// Edits a service in a strict change. Fails if the service does not exist.
 pub(super) fn set(socket: &Path, arguments: &ServiceArguments) -> Outcome {
     let settings = fetch(socket)?;
@@ -104,12 +136,37 @@ pub(super) fn set(socket: &Path, arguments: &ServiceArguments) -> Outcome {
     change(socket, prepare(&settings, arguments)?.request, &arguments.options().strict(), &note)
 }
 
+/// Removes a service. Fails if the service does not exist.
+pub(super) fn remove(socket: &Path, name: &str, options: &ChangeOptions) -> Outcome {
+    let note = format!("remove {}", setting_name(service::SECTION, require_named(name)?));
+    change(socket, prepare_removal(&fetch(socket)?, name)?, options, &note)
+}
+
+/// Returns the removal of a service, and of the unnamed servers that no other service has.
+pub(super) fn prepare_removal(settings: &Settings, name: &str) -> Result<ChangeSettings, Fault> {
+    let removed = entry_of(settings, service::SECTION, name)?;
+    let mut services = entries_of(settings, service::SECTION)?;
+    services.retain(|it| it.name() != name);
+
+    let mut changes = vec![removal(service::SECTION, name)];
+    changes.extend(unused_servers(&entries_of(settings, target::SECTION)?, &[removed], &services));
+    Ok(edit_request(settings.revision, changes))
+}
+
+/// Returns the removals of the unnamed servers that have left their last service.
+fn unused_servers(targets: &[Entry], before: &[Entry], after: &[Entry]) -> Vec<Setting> {
+    let left = &listed_targets(before) - &listed_targets(after);
+    let unused = targets.iter().filter(|it| is_unnamed(it) && left.contains(it.name()));
+    unused.map(|it| removal(target::SECTION, it.name())).collect()
+}
+
 /// Fetches all targets and services.
 fn fetch(socket: &Path) -> Result<Settings, Fault> {
     find(socket, &[target::SECTION, service::SECTION].map(|list| setting_name(list, "")))
 }
 
-/// Returns the change of the service, and of the targets that `--keep-in-default` concerns.
+/// Returns the change of the service, and of the targets that it adds, removes or keeps in the
+/// default service.
 pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edit, Fault> {
     require_named(&new.name)?;
     let targets = entries_of(settings, target::SECTION)?;
@@ -117,15 +174,25 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
     let before = default_targets(&targets, &services);
 
     let present = services.extract_if(.., |it| it.name() == new.name).next();
-    let mut entry = present.unwrap_or_else(|| Entry::named(service::SECTION, &new.name));
+    let mut entry = present.clone().unwrap_or_else(|| Entry::named(service::SECTION, &new.name));
+    let mut servers = Servers::new(&targets);
     let mut edits = new.edits.clone();
     edits.unset.retain(|it| it != BACKUP);
     edits.apply(service::SECTION, &mut entry, |entry| {
-        new.write_to(entry);
-        Ok(())
+        new.write_options(entry);
+        new.write_targets(entry, &mut servers)
     })?;
+
+    servers.write_port(&mut entry, present.is_some())?;
+    if present.is_none() {
+        servers.write_defaults(&mut entry, &edits.unset)?;
+    }
+
+    let inherits_addresses = !servers.is_empty() && !entry.has(service::ADDRESSES);
     let mut request = edit_request(settings.revision, vec![entry.to_setting()]);
     services.push(entry);
+    request.settings.extend(servers.created.iter().map(Entry::to_setting));
+    request.settings.extend(unused_servers(&targets, present.as_slice(), &services));
 
     let mut after = default_targets(&targets, &services);
     for target in targets.iter().filter(|_| new.keep_in_default) {
@@ -135,7 +202,11 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
             request.settings.push(target.to_setting());
         }
     }
-    Ok(Edit { request, empties_default: after.is_empty() && !before.is_empty() })
+    Ok(Edit {
+        request,
+        empties_default: after.is_empty() && !before.is_empty(),
+        inherits_addresses,
+    })
 }
 
 /// Returns `name`, unless it is that of the default service.
@@ -152,13 +223,16 @@ pub(super) fn require_named(name: &str) -> Result<&str, Fault> {
 /// Returns the names of the targets in the default service, which gets the traffic that matches no
 /// named service.
 fn default_targets<'a>(targets: &'a [Entry], services: &[Entry]) -> BTreeSet<&'a str> {
-    let in_services: BTreeSet<&str> =
-        services.iter().flat_map(|it| it.items(service::TARGETS)).filter_map(name_in).collect();
+    let in_services = listed_targets(services);
     let members = targets.iter().filter(|target| {
         let chosen = target.get(target::DEFAULT_SERVICE).and_then(Value::as_bool);
         chosen.unwrap_or_else(|| !in_services.contains(target.name()))
     });
     members.map(Entry::name).collect()
+}
+
+fn listed_targets(services: &[Entry]) -> BTreeSet<&str> {
+    services.iter().flat_map(|it| it.items(service::TARGETS)).filter_map(name_in).collect()
 }
 
 /// Returns the name in an item of a service's `targets`, which is a string or a table.
@@ -175,8 +249,7 @@ impl ServiceArguments {
         options
     }
 
-    /// Writes the flags into the service's entry.
-    fn write_to(&self, entry: &mut Entry) {
+    fn write_options(&self, entry: &mut Entry) {
         let list = |items: &[String]| {
             let value =
                 |it: &String| it.parse::<i64>().map_or_else(|_| it.clone().into(), Value::from);
@@ -187,37 +260,66 @@ impl ServiceArguments {
         entry.update(service::PROTOCOLS, list(&self.protocols));
         entry.update(service::PORTS, list(&self.ports));
         entry.update(service::TARGET_PORT, self.target_port.map(i64::from));
-        entry.update(service::CHECK, self.check.as_deref());
-        entry.update(service::CHECK_HOST, self.check_host.as_deref());
         entry.update(service::AFFINITY, self.affinity.as_deref());
 
+        self.check.write_to(entry);
+        entry.update(service::MIN_HEALTHY, self.min_healthy);
+        entry.update(service::FAIL_OPEN, self.fail_open);
+        entry.update(service::RESET_ON_FAILURE, self.reset_on_failure);
+        entry.update(service::AVOID_SILENT_TARGETS, self.avoid_silent_targets);
+    }
+
+    fn write_targets(&self, entry: &mut Entry, servers: &mut Servers<'_>) -> Result<(), Fault> {
         let mut targets = entry.items(service::TARGETS).to_vec();
+        for word in &self.removed {
+            let name = servers.find(word);
+            let Some(at) = targets.iter().position(|it| name_in(it) == name) else {
+                return Err(Fault::of(
+                    FailureCode::NotFound,
+                    format!("service {:?} has no target {word:?}", self.name),
+                    "run `holdfast service list` to see the services and their targets",
+                ));
+            };
+            targets.remove(at);
+        }
+
         for (words, is_backup) in [(&self.targets, false), (&self.backups, true)] {
             let is_unset = is_backup && self.edits.unset.iter().any(|it| it == BACKUP);
             if words.is_empty() && !is_unset {
                 continue;
             }
-            let given: Vec<Value> = words.iter().map(|word| item(word, is_backup)).collect();
+            let given = words.iter().map(|word| item(word, is_backup, servers));
+            let given = given.collect::<Result<Vec<_>, _>>()?;
             // A target that is given in one role loses the other.
             let is_moved = |old: &Value| given.iter().any(|new| name_in(new) == name_in(old));
             let role = |old: &Value| old.get("backup").and_then(Value::as_bool).unwrap_or(false);
             targets.retain(|old| role(old) != is_backup && !is_moved(old));
             targets.extend(given);
         }
+
+        for server in &self.servers {
+            let name = servers.add(server)?;
+            if !targets.iter().any(|it| name_in(it) == Some(name.as_str())) {
+                targets.push(name.into());
+            }
+        }
         entry.set(service::TARGETS, targets);
+        Ok(())
     }
 }
 
 /// Converts `NAME` or `NAME=WEIGHT` to an item of a service's `targets`.
-fn item(word: &str, is_backup: bool) -> Value {
+fn item(word: &str, is_backup: bool, servers: &mut Servers<'_>) -> Result<Value, Fault> {
     let weighted =
         word.rsplit_once('=').and_then(|(name, it)| Some((name, it.parse::<i64>().ok()?)));
+    let name = servers.resolve(weighted.map_or(word, |(name, _)| name))?;
     if weighted.is_none() && !is_backup {
-        return word.into();
+        return Ok(name.into());
     }
+
     let mut table = Table::new();
-    table.insert("name".to_owned(), weighted.map_or(word, |(name, _)| name).into());
+    table.insert("name".to_owned(), name.into());
     table.extend(weighted.map(|(_, weight)| ("weight".to_owned(), Value::from(weight))));
     table.extend(is_backup.then(|| ("backup".to_owned(), Value::from(true))));
-    Value::Table(table)
+    Ok(Value::Table(table))
 }

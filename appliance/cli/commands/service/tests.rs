@@ -102,3 +102,106 @@ fn cli_service_add_keeps_backend_weight_and_backup_flag_in_the_rendered_config()
     assert_eq!(targets[0]["weight"].as_integer(), Some(2));
     assert_eq!(targets[1]["backup"].as_bool(), Some(true));
 }
+
+const UNNAMED: (&str, &str) = (
+    "target.10.0.1.20",
+    "name = '10.0.1.20'\naddress = '10.0.1.20'\ndelivery = 'nat'\ndefault_service = false",
+);
+const NAMED: (&str, &str) =
+    ("target.b", "name = 'b'\naddress = '10.0.1.21'\ndelivery = 'nat'\ndefault_service = false");
+const SHOP: (&str, &str) =
+    ("service.shop", "name = 'shop'\nports = [80]\ntargets = ['10.0.1.20', 'b']");
+
+#[test]
+fn service_with_servers_creates_or_reuses_nat_targets_in_one_change() {
+    let text = "name = 'web'\nprotocols = ['tcp']\nports = [80]\ntarget_port = 8080\n\
+        check = 'tcp:8080'\navoid_silent_targets = true\ntargets = ['10.0.1.20', 'b']";
+    let web = ("service.web", text);
+
+    for flag in ["--server", "--target"] {
+        let line = format!("web --port 80 {flag} 10.0.1.20:8080 {flag} b=10.0.1.21:8080");
+        assert_writes(&add(&settings(&[]), &line).unwrap(), &[web, UNNAMED, NAMED]);
+        assert_writes(&add(&settings(&[UNNAMED, NAMED, web]), &line).unwrap(), &[web]);
+
+        let line = format!("web --port 80 --target-port 8080 {flag} 10.0.1.20 {flag} 10.0.1.21");
+        assert_writes(&add(&settings(&[UNNAMED, NAMED, SHOP]), &line).unwrap(), &[web]);
+    }
+}
+
+#[test]
+fn flags_replace_the_defaults_of_a_service_with_servers() {
+    for (flags, options) in [
+        ("--protocol udp", "protocols = ['udp']"),
+        ("--unset check --unset avoid-silent-targets", "protocols = ['tcp']"),
+        (
+            "--check https:53/ --check-timeout 3s --check-interval 500ms --check-fall 4 \
+             --check-rise 5 --check-status 200 --check-text ok --min-healthy 1 --fail-open false \
+             --reset-on-failure --avoid-silent-targets=false",
+            "protocols = ['tcp']\ncheck = 'https:53/'\ncheck_timeout_ms = 3000\n\
+             check_interval_ms = 500\ncheck_fall = 4\ncheck_rise = 5\ncheck_status = '200'\n\
+             check_text = 'ok'\nmin_healthy = 1\nfail_open = false\nreset_on_failure = true\n\
+             avoid_silent_targets = false",
+        ),
+    ] {
+        let edit = add(&settings(&[NAMED]), &format!("s --server 10.0.1.21:53 {flags}")).unwrap();
+        let text = format!("name = 's'\nports = [53]\ntargets = ['b']\n{options}");
+        assert_writes(&edit, &[("service.s", &text)]);
+    }
+}
+
+#[test]
+fn server_joins_a_service_without_changing_its_other_targets_or_options() {
+    let old = ("service.shop", "name = 'shop'\nports = [80]\ntargets = ['10.0.1.20']");
+    let edit = add(&settings(&[UNNAMED, old]), "shop --server b=10.0.1.21:80").unwrap();
+    assert_writes(&edit, &[SHOP, NAMED]);
+}
+
+#[test]
+fn only_unnamed_servers_are_removed_with_their_last_service() {
+    let removed = |request: holdfast_api::ChangeSettings| {
+        Vec::from_iter(
+            request.settings.into_iter().filter(|it| it.text.is_none()).map(|it| it.name),
+        )
+    };
+
+    let alone = settings(&[UNNAMED, NAMED, SHOP]);
+    assert_eq!(removed(edit::prepare_removal(&alone, "shop").unwrap()), [SHOP.0, UNNAMED.0]);
+    assert_eq!(
+        removed(add(&alone, "shop --remove-server 10.0.1.20").unwrap().request),
+        [UNNAMED.0]
+    );
+    assert!(removed(add(&alone, "shop --remove-server 10.0.1.21").unwrap().request).is_empty());
+
+    let other = ("service.other", "name = 'other'\ntargets = ['10.0.1.20']");
+    let shared = settings(&[UNNAMED, NAMED, SHOP, other]);
+    assert_eq!(removed(edit::prepare_removal(&shared, "shop").unwrap()), [SHOP.0]);
+}
+
+#[test]
+fn servers_that_contradict_the_targets_or_each_other_are_refused() {
+    let clear = ("target.c", "name = 'c'\naddress = '10.0.1.22'");
+    let settings = settings(&[UNNAMED, NAMED, SHOP, clear]);
+    for (line, expected) in [
+        ("web --server 10.0.1.20", "needs a port"),
+        ("web --server 10.0.1.20:80 --server 10.0.1.21:81", "has port 81"),
+        ("web --port 80 --server 10.0.1.20 --server 10.0.1.21:81", "has port 81"),
+        ("shop --server 10.0.1.30:81", "has port 81"),
+        ("shop --server x=10.0.1.21", "is already target"),
+        ("shop --server b=10.0.1.30", "does not have the address"),
+        ("shop --server 10.0.1.22", "does not use NAT delivery"),
+        ("shop --remove-server c", "has no target"),
+    ] {
+        let fault = format!("{:?}", add(&settings, line).unwrap_err());
+        assert!(fault.contains(expected), "{line}: {fault}");
+    }
+}
+
+#[test]
+fn options_of_a_check_are_removed_with_it() {
+    let options = format!("{}\ncheck_host = 'a'\ncheck_fall = 5", SHOP.1);
+    let [http, https] = ["http", "https"].map(|it| format!("{options}\ncheck = '{it}:80'"));
+    let settings = settings(&[UNNAMED, NAMED, (SHOP.0, &http)]);
+
+    assert_writes(&add(&settings, "shop --check https:80").unwrap(), &[(SHOP.0, &https)]);
+    assert_writes(&add(&settings, "shop --unset check").unwrap(), &[SHOP]);
+}

@@ -112,7 +112,7 @@ groups:
           action: "Run `holdfast connection list` and `holdfast refusals`"
       - alert: HoldfastNotice
         # A single gateway never has redundancy, and other rules cover the peers' outages.
-        expr: max by (cluster, code) (holdfast_notices_by_code{job="holdfast", code!~"no_redundancy|peers_unresponsive|.*child_sas?_missing|.*bgp.*_down"}) > 0
+        expr: max by (cluster, code) (holdfast_notices_by_code{job="holdfast", code!~"no_redundancy|drained_target_failed|peers_unresponsive|.*child_sas?_missing|.*bgp.*_down"}) > 0
         for: 15m
         labels: { severity: info }
         annotations:
@@ -140,14 +140,18 @@ groups:
           summary: "A BGP neighbor announces more prefixes than the limit, so routes are missing"
           action: "Run `holdfast bgp list` on the owner, then raise `max_prefixes` or let the neighbor aggregate"
       - alert: HoldfastServiceDown
-        expr: max by (cluster, shard, service) (holdfast_service_healthy_targets{job="holdfast"}) == 0
+        expr: |
+          max by (cluster, shard, service) (holdfast_service_healthy_targets{job="holdfast"}) == 0
+          unless on (cluster, shard, service) holdfast_service_min_healthy_targets{job="holdfast"} == 0
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "Service {{ $labels.service }} has no healthy target"
           action: "Run `holdfast service list`, and start or undrain a target of that service"
       - alert: HoldfastTargetDown
-        expr: max by (cluster, shard, target) (holdfast_target_up{job="holdfast"}) == 0
+        expr: |
+          max by (cluster, shard, target) (holdfast_target_up{job="holdfast"}) == 0
+          unless on (cluster, shard, target) holdfast_target_draining{job="holdfast"} == 1
         for: 1m
         labels: { severity: ticket }
         annotations:

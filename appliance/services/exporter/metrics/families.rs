@@ -437,6 +437,10 @@ single(codes.filter(|code| conflicts.contains(code)).count() as f64)
         |it| by_target(it, |target| truth(target.open && !target.draining)),
     )
     .labels(&["target"]),
+    gauge("target_draining", "1 if a target is draining as a whole, otherwise 0.", |it| {
+        by_target(it, |target| truth(target.draining))
+    })
+    .labels(&["target"]),
     gauge(
         "target_weight",
         "Load-balancing weight of a target, which sets its share of new flows.",
@@ -470,6 +474,11 @@ single(codes.filter(|code| conflicts.contains(code)).count() as f64)
             services.map(|it| (vec![it.name.clone()], f64::from(it.healthy_targets))).collect()
         },
     )
+    .labels(&["service"]),
+    gauge("service_min_healthy_targets", "The `min_healthy` of a service, or 1 if it is unset.", |it| {
+        let services = it.services.iter();
+        services.map(|it| (vec![it.name.clone()], f64::from(it.min_healthy.unwrap_or(1)))).collect()
+    })
     .labels(&["service"]),
     gauge(
         "service_target_healthy",

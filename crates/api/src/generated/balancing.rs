@@ -108,6 +108,9 @@ pub struct Target {
     #[prost(bool, optional, tag = "122")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows_complete: ::core::option::Option<bool>,
+    /// Whether the target answers no TCP handshakes in one of its services.
+    #[prost(bool, tag = "130")]
+    pub silent: bool,
 }
 /// A page of the load balancer's flow table on one cluster member.
 #[derive(Eq)]
@@ -221,6 +224,12 @@ pub struct BalancedService {
     /// The service's targets, in the order of the configuration.
     #[prost(message, repeated, tag = "9")]
     pub targets: ::prost::alloc::vec::Vec<ServiceTarget>,
+    /// The number of healthy targets that the service needs, if it is configured.
+    #[prost(uint32, optional, tag = "10")]
+    pub min_healthy: ::core::option::Option<u32>,
+    /// The service's state: "ok", "degraded" or "down"; empty from older releases.
+    #[prost(string, tag = "11")]
+    pub state: ::prost::alloc::string::String,
 }
 /// A target (backend server) in one service.
 #[derive(Eq)]
@@ -237,7 +246,7 @@ pub struct ServiceTarget {
     #[prost(bool, tag = "3")]
     pub backup: bool,
     /// The target's state in the service: "up", "standby" (an unused backup), "draining", "drained",
-    /// "failing", "down" or "closed".
+    /// "failing", "silent", "down" or "closed".
     #[prost(string, tag = "4")]
     pub state: ::prost::alloc::string::String,
     /// Whether the target is reachable, and passes its own health checks and that of the service.
@@ -259,6 +268,9 @@ pub struct ServiceTarget {
     /// The number of the service's flows that this owner has assigned to the target.
     #[prost(uint64, tag = "10")]
     pub connections: u64,
+    /// The reason why the target fails its own health checks or that of the service.
+    #[prost(string, optional, tag = "11")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A command to drain a target in one service, or to return it to that service.
 #[derive(Eq)]

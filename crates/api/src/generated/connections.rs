@@ -42,7 +42,7 @@ pub struct ConnectionInfo {
     /// Whether the connection should be up and is not. This raises the alert.
     #[prost(bool, tag = "4")]
     pub outage: bool,
-    /// The time at which the tunnels last came up or went down. A failover does not change it.
+    /// The time at which the state began. A failover does not change it.
     #[prost(uint64, tag = "5")]
     pub since_unix_ms: u64,
     /// The number of connected peers that answer.

@@ -79,6 +79,9 @@ pub struct UserLogin {
     /// and none if the user cannot log in.
     #[prost(string, repeated, tag = "2")]
     pub connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The account's state: `enabled`, `disabled` or `expired`. An older release leaves it empty.
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
 }
 /// A command to apply the edits in the member's configuration file.
 #[derive(Eq)]

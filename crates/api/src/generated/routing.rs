@@ -50,7 +50,7 @@ pub struct Route {
     /// The connection's `site`; empty if it has none.
     #[prost(string, tag = "4")]
     pub site: ::prost::alloc::string::String,
-    /// The source of the route: `static` or `bgp`.
+    /// The source of the route: `static`, `bgp`, or `connected` for the link address of a BGP peer.
     #[prost(string, tag = "5")]
     pub origin: ::prost::alloc::string::String,
     /// The connection's `metric`.

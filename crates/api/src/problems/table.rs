@@ -380,6 +380,19 @@ problems! {
     ServiceCheckFailed = service_check_failed(target, service) about target:
         "target {target} fails the health check of service {service}",
         "look for event=\"check\" in this member's log to see why the check fails";
+    ServiceBelowMinimum = service_below_minimum(service, healthy, needed) about service:
+        "service {service} has only {healthy} of the {needed} healthy targets that it needs",
+        "start, repair or undrain a target of the service";
+    /// A drained target is down or unhealthy. This is a notice.
+    DrainedTargetFailed = drained_target_failed(target, what) about target:
+        "{what} (the target is drained)",
+        "finish the target's maintenance before you undrain it";
+    TargetSilent = target_silent(target, service, destination, cause, fix) about target:
+        "target {target} of service {service} answers no TCP handshakes for {destination}, although other targets do; probably {cause}",
+        "{fix}; the target is up again once it answers a peer";
+    TargetIgnoresPeers = target_ignores_peers(target, destination, peers) about target:
+        "target {target} does not answer TCP handshakes for {destination} from {peers}",
+        "check the target's return route and firewall for these addresses";
     MoreServiceProblems = more_service_problems(more):
         "the services have {more}",
         "run `holdfast service list`";

@@ -151,11 +151,20 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 write!(f, "target {name} is draining: it keeps its flows and gets no new flows")
             }
             Self::TargetDraining { name, .. } => write!(f, "target {name} is back in service"),
+            Self::TargetSilent { target, destination: Some(destination) } => {
+                write!(f, "target {target} answers no TCP handshakes for {destination}")
+            }
+            Self::TargetSilent { target, .. } => {
+                write!(f, "target {target} no longer counts as silent")
+            }
             Self::TargetVacated { target, cause } => {
                 let (flows, why) = match cause {
                     VacateCause::Silent => ("flows", "the target does not answer"),
                     VacateCause::Unhealthy => {
                         ("UDP and other non-TCP flows", "its service is down")
+                    }
+                    VacateCause::Reset => {
+                        ("flows", "it is unhealthy, so its connections are reset (reset_on_failure)")
                     }
                     VacateCause::Deadline => ("flows", "its drain deadline has passed"),
                 };
@@ -165,7 +174,11 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::FailOpen { service: Some(service), .. } => write!(f, "new flows of service {service} no longer go to unhealthy targets (fail_open has ended)"),
             Self::FailOpen { active: true, .. } => f.write_str(FAILING_OPEN),
             Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets (fail_open has ended)"),
-            Self::NatPortsExhausted { address, identity, ports, is_address_full: true } => write!(
+            Self::NatPortsExhausted { address, identity, ports, host: Some(host), .. } => write!(
+                f,
+                "host {host} has used up its part of the {ports} NAT ports that {identity:?} has on {address}: the host's new flows are dropped"
+            ),
+            Self::NatPortsExhausted { address, identity, ports, is_address_full: true, .. } => write!(
                 f,
                 "{address} is out of NAT ports: new flows of {identity:?}, which has {ports} ports, are dropped"
             ),

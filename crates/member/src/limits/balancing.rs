@@ -94,6 +94,48 @@ pub const FLOW_SCAN_MS: u64 = 60_000;
 /// requested again.
 pub const PLACEMENT_PART_TIMEOUT_MS: u64 = 200;
 
+/// The maximum number of connections that are replicated only so that a successor can reset them
+/// while they are idle. A takeover reads them all.
+pub const RESETTABLE_FLOWS_MAX: usize = 4_096;
+
+/// The number of flows in one step of a scan, and in one message after a switchover.
+pub const FLOWS_PER_STEP: usize = 1_024;
+
+/// The maximum number of NAT port blocks that one step of a scan searches for flows.
+pub const NAT_BLOCKS_SCANNED_PER_STEP: usize = 128;
+
+/// The pause between two steps of a scan, and between two batches of probes.
+pub const FLOW_STEP_MS: u64 = 1;
+
+/// The number of open flows without NAT delivery for which a switchover always has room.
+pub const SWITCHOVER_FLOWS_MAX: usize = 262_144;
+
+/// The maximum number of flows that a new owner gets after a switchover.
+pub const TRANSFERRED_FLOWS_MAX: usize = SWITCHOVER_FLOWS_MAX + PLACEMENTS_MAX;
+
+/// The delay before a new owner asks for the open flows, in which it sends the frames that it held.
+pub const FLOW_TRANSFER_DELAY_MS: u64 = 10;
+
+/// The time for which the report of a switchover waits until the new owner has the open flows,
+/// because the previous owner may be stopped next. It is shorter than the daemon's shutdown timeout.
+pub const FLOW_TRANSFER_AWAITED_MS: u64 = 750;
+
+/// The time without progress after which the transfer of the open flows is abandoned.
+pub const FLOW_TRANSFER_TIMEOUT_MS: u64 = 5_000;
+
+/// The idle time after which a draining target is asked about a connection, and the pause after the
+/// first round of probes. Each further pause is twice as long.
+pub const FLOW_PROBE_IDLE_MS: u64 = 1_000;
+
+/// The number of rounds in which an idle connection is probed. They take about nine minutes.
+pub const FLOW_PROBE_ROUNDS: u32 = 10;
+
+/// The maximum number of connections in one round of probes.
+pub const FLOW_PROBES_MAX: usize = 65_536;
+
+/// The number of probes that a worker sends at once.
+pub const FLOW_PROBES_PER_STEP: usize = 16;
+
 /// The number of removed backends whose leftover drain state the owner clears in one batch, which
 /// leaves room in the log for sequence number reservations.
 pub const STALE_DRAINS_PER_ROUND: usize = 32;

@@ -93,11 +93,11 @@ pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
 /// The number of periodic health evaluations for which the targets' health checks must fail on this
 /// member and pass on another before this member counts as faulty. Members notice a dead service up
-/// to 2 s apart.
+/// to 2 s apart. A longer check interval or timeout adds to the number.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
 /// The longest time after its start for which a standby waits for its first health check results.
-/// Three checks that time out take up to 11 s.
+/// Three checks that time out take up to 11 s. A higher timeout or threshold extends the wait.
 pub const FIRST_CHECKS_MS: u64 = 12_000;
 
 /// The maximum number of times that the pause between failed handovers doubles, for an unhealthy

@@ -31,6 +31,15 @@ pub const OWNER_SILENCE_MS: u64 = 3_000;
 /// The number of connections per page of the connection list.
 pub const CONNECTION_LIST_MAX: usize = 256;
 
+/// The number of connections that the owner compares with their replicated records in one step.
+pub const CONNECTIONS_PER_BATCH: usize = 128;
+
+/// The pause between two batches of [`CONNECTIONS_PER_BATCH`]. A pass over 10000 connections takes 4 s.
+pub const CONNECTION_BATCH_PAUSE_MS: u64 = 50;
+
+/// The pause between two passes that compare all connections with their replicated records.
+pub const CONNECTION_PASS_PAUSE_MS: u64 = 1_000;
+
 /// The number of IKE SAs that are examined for one page of the peer list.
 pub const PEER_LIST_MAX: usize = 256;
 

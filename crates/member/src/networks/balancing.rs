@@ -9,14 +9,15 @@ use crate::limits;
 use crate::networks::neighbours::Neighbours;
 use crate::targets::Targets;
 use crate::targets::announcements::{QUARTERS, mark_key};
-use crate::targets::retention::{Condition, Retention};
+use crate::targets::retention::{Condition, OnFailure, Retention};
+use crate::targets::silence::SilentBackends;
 use holdfast_cluster::{Owner, State, TargetId};
 use holdfast_datapath::{
     ConnectionCount, Keeps, MARK_OVERHEAD, Marker, OTHER_IDLE_S, Placement, Services, TCP_IDLE_S,
     TargetDelivery, TargetEntry, TargetTable, mark_overhead,
 };
 use holdfast_maglev::Table;
-use holdfast_packet::Nanos;
+use holdfast_packet::{Flow, Nanos};
 use services::NamedServices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,8 +30,6 @@ pub(crate) struct BackendStatus {
     pub(crate) passes_check: Option<bool>,
     /// Whether the backend has a share of the service's new flows.
     pub(crate) gets_new_flows: bool,
-    /// Whether the service gives new flows to unhealthy backends, because it has no healthy one.
-    pub(crate) fails_open: bool,
     /// The number of flows assigned to the backend since this member last became the owner.
     pub(crate) flows: u64,
 }
@@ -93,6 +92,8 @@ pub(crate) struct Balancer {
     /// deriving a key takes a microsecond.
     markers: BTreeMap<TargetId, Arc<Marker>>,
     named: NamedServices,
+    /// The reason for the last failed health check of each configured target and backend.
+    failures: BTreeMap<TargetId, String>,
     /// The IDs of the targets in the latest table, in ascending order.
     target_ids: Vec<u64>,
     events: Vec<MemberEvent>,
@@ -115,6 +116,7 @@ impl Balancer {
             slow_start: SlowStart::default(),
             markers: BTreeMap::new(),
             named,
+            failures: BTreeMap::new(),
             target_ids: Vec::new(),
             events: Vec::new(),
         }
@@ -130,6 +132,11 @@ impl Balancer {
         // A target's address may have changed.
         self.markers.clear();
         self.named.follow(config);
+
+        let hosts: BTreeSet<TargetId> = config.targets().iter().map(|target| target.id).collect();
+        let services = self.named.published();
+        self.failures.retain(|id, _| hosts.contains(id) || services.backend(id.0).is_some());
+
         // The previous owner's table must not send new flows to a target that has left the default
         // service.
         let targets = config.targets().iter().filter(|target| target.in_default_service);
@@ -172,6 +179,11 @@ impl Balancer {
         self.datagrams_until = Some(now.plus_secs(OTHER_IDLE_S));
     }
 
+    /// Adds the TCP connections that the previous owner has handed over after a switchover.
+    pub(crate) fn inherit_connections(&mut self, sorted: Vec<(Flow, u64)>) {
+        self.inherited = self.inherited.as_ref().map(|it| Arc::new(it.with_connections(sorted)));
+    }
+
     /// Tells the load balancer that a target, or a backend of one service, has started or stopped
     /// draining.
     pub(crate) fn on_drain(&mut self, id: TargetId) {
@@ -196,6 +208,26 @@ impl Balancer {
         passes: bool,
     ) -> bool {
         self.named.record_check(config, id, passes)
+    }
+
+    /// Records why the health check of a target or a backend fails.
+    pub(crate) fn record_failure(&mut self, id: TargetId, reason: String) {
+        self.failures.insert(id, reason);
+    }
+
+    /// Returns why the health check of a target or a backend last failed.
+    pub(crate) fn last_failure(&self, id: TargetId) -> Option<&str> {
+        self.failures.get(&id).map(String::as_str)
+    }
+
+    /// Returns whether a service has no target for new flows until its checks have results.
+    pub(crate) fn awaits_checks(&self, config: &MemberConfig) -> bool {
+        self.named.awaits_checks(config)
+    }
+
+    /// Records the backends that answer no TCP handshakes.
+    pub(crate) fn set_silent(&mut self, silent: SilentBackends) {
+        self.named.set_silent(silent);
     }
 
     /// Returns the Maglev table that assigns the default service's new flows to targets.
@@ -234,7 +266,6 @@ impl Balancer {
         Some(BackendStatus {
             passes_check: self.named.check(id),
             gets_new_flows: backend.weight > 0,
-            fails_open: self.named.fails_open(id),
             flows: backend.connections.get(),
         })
     }
@@ -363,8 +394,8 @@ impl Balancer {
     }
 
     fn review_default_service(&mut self, config: &MemberConfig, now: Nanos, targets: &[Condition]) {
-        let changes =
-            self.retention.review(now, self.trusted_until, targets, config.may_fail_open());
+        let on_failure = OnFailure { may_fail_open: config.may_fail_open(), resets: false };
+        let changes = self.retention.review(now, self.trusted_until, targets, on_failure);
         let fails_open = changes.fails_open;
         self.events
             .extend(fails_open.map(|active| MemberEvent::FailOpen { active, service: None }));

@@ -337,7 +337,7 @@ impl TablesKeeper {
         }
         let (spi, slot) = (child.parameters.inbound_spi, self.slot_for(child, state));
         let change = self.access.update(child, slot, state, &self.configured.routes);
-        self.unresponsive.update(spi, child.ike, state);
+        self.unresponsive.update(child, state, &self.configured);
         self.review_tunnel(child, slot, state);
         self.review_proxied(child, slot, state);
         self.nat.update(child, slot, state);

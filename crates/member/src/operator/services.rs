@@ -3,11 +3,12 @@
 use crate::context::Context;
 use crate::limits;
 use crate::member::Member;
+use crate::networks::balancing::services::fails_closed;
 use crate::operator::Operations;
 use crate::operator::sa_list::protocol;
 use crate::operator::targets::TargetReply;
 use crate::plural::counted;
-use crate::{Backend, Check, ServiceConfig};
+use crate::{Backend, ServiceConfig};
 use holdfast_api::{
     BalancedService, Failure, FailureCode, Problem, ServiceDrain, ServiceList, ServiceListRequest,
     ServiceTarget,
@@ -21,6 +22,8 @@ use std::collections::BTreeMap;
 /// matches no named service.
 const DEFAULT: &str = "default";
 
+const AGENT_FAILURE: &str = "its agent reports a fault; run `holdfast-target status` on the target";
+
 /// The overall status of each target, regardless of service, by target ID.
 type Hosts<'a> = BTreeMap<TargetId, &'a TargetReply>;
 
@@ -31,6 +34,10 @@ struct BackendState<'a> {
     weight: u32,
     is_backup: bool,
     passes_check: Option<bool>,
+    /// Whether the target must pass the service's check first, and has no result yet.
+    is_unproven: bool,
+    failure: Option<&'a str>,
+    is_silent: bool,
     is_draining: bool,
     drain_deadline_s: Option<u64>,
     gets_new_flows: bool,
@@ -39,8 +46,11 @@ struct BackendState<'a> {
 
 impl BackendState<'_> {
     fn is_healthy(&self) -> bool {
-        self.host.up
-            && self.host.serves != Some(false)
+        self.host.up && self.fails_no_check() && !self.is_unproven && !self.is_silent
+    }
+
+    fn fails_no_check(&self) -> bool {
+        self.host.serves != Some(false)
             && self.host.report.is_none_or(|report| report.healthy)
             && self.passes_check != Some(false)
     }
@@ -49,12 +59,19 @@ impl BackendState<'_> {
         self.is_healthy() && !self.is_draining
     }
 
+    /// Returns whether the target fails the service's check, and not just because it is down.
+    fn fails_service_check(&self) -> bool {
+        self.host.up && self.passes_check == Some(false)
+    }
+
     fn describe(&self) -> ServiceTarget {
         let state = match () {
             () if self.drain_deadline_s == Some(0) => "drained",
             () if self.is_draining => "draining",
             () if !self.host.up => "down",
-            () if !self.is_healthy() => "failing",
+            () if !self.fails_no_check() => "failing",
+            () if self.is_silent => "silent",
+            () if self.is_unproven => "closed",
             () if self.gets_new_flows => "up",
             () if self.is_backup && self.host.open => "standby",
             () => "closed",
@@ -70,6 +87,42 @@ impl BackendState<'_> {
             drain_deadline_s: self.drain_deadline_s,
             open: self.gets_new_flows,
             connections: self.flows,
+            failure: self.failure.map(str::to_owned),
+        }
+    }
+}
+
+/// The health of a service as a whole.
+#[derive(Debug, Clone, Copy)]
+enum ServiceHealth {
+    Ok,
+    /// An undrained target is unhealthy, and the service has no `min_healthy`.
+    Impaired,
+    BelowMinimum {
+        healthy: u32,
+        needed: u32,
+    },
+    Down,
+}
+
+impl ServiceHealth {
+    fn of(states: &[BackendState<'_>], min_healthy: Option<u32>) -> Self {
+        let healthy: u32 =
+            states.iter().map(|it| u32::from(it.is_available() && it.host.open)).sum();
+        match min_healthy {
+            Some(needed) if needed <= healthy => Self::Ok,
+            _ if healthy == 0 && !states.is_empty() => Self::Down,
+            Some(needed) => Self::BelowMinimum { healthy, needed },
+            None if states.iter().all(|it| it.is_healthy() || it.is_draining) => Self::Ok,
+            None => Self::Impaired,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Impaired | Self::BelowMinimum { .. } => "degraded",
+            Self::Down => "down",
         }
     }
 }
@@ -100,7 +153,7 @@ impl Member {
         list
     }
 
-    /// Reports the services without a healthy target, then the targets that fail a service's check.
+    /// Reports the services that lack healthy targets, then the targets that fail their checks.
     pub(super) fn service_problems(
         &self,
         now: Nanos,
@@ -117,25 +170,56 @@ impl Member {
                 add(Problem::default_service_down());
             }
         }
-        let (mut dead, mut failing) = (Vec::new(), Vec::new());
+
+        let (mut lacking, mut failing) = (Vec::new(), Vec::new());
         for service in services {
             let states = self.backend_states(now, service, &hosts);
-            if !states.iter().any(|it| it.is_available() && it.host.open) {
-                dead.push(&service.name);
+            match ServiceHealth::of(&states, service.policy.min_healthy) {
+                ServiceHealth::Ok => continue,
+                ServiceHealth::Impaired => {}
+                ServiceHealth::BelowMinimum { healthy, needed } => {
+                    lacking.push(Problem::service_below_minimum(&service.name, healthy, needed));
+                }
+                ServiceHealth::Down => lacking.push(Problem::service_down(&service.name)),
             }
-            let failed = states.iter().filter(|it| it.host.up && it.passes_check == Some(false));
+            let failed = states.iter().filter(|it| it.fails_service_check() && !it.is_draining);
             failing.extend(failed.map(|it| (&it.host.name, &service.name)));
         }
-        for service in dead.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
-            add(Problem::service_down(service));
-        }
+
+        lacking.iter().take(limits::SERVICE_PROBLEMS_SHOWN).cloned().for_each(&mut *add);
         for (target, service) in failing.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
             add(Problem::service_check_failed(target, service));
         }
         let hidden = |all: usize| all.saturating_sub(limits::SERVICE_PROBLEMS_SHOWN);
-        if let more @ 1.. = hidden(dead.len()) + hidden(failing.len()) {
+        if let more @ 1.. = hidden(lacking.len()) + hidden(failing.len()) {
             add(Problem::more_service_problems(counted(more, "further problem")));
         }
+    }
+
+    /// Reports the drained targets that fail a service's check.
+    pub(super) fn drained_backend_failures(
+        &self,
+        now: Nanos,
+        targets: &[TargetReply],
+    ) -> Vec<Problem> {
+        let hosts: Hosts<'_> = targets.iter().map(|it| (it.id, it)).collect();
+        let failures = self.cx.config.services().iter().flat_map(|service| {
+            let states = self.backend_states(now, service, &hosts).into_iter();
+            let failed = states.filter(|it| it.fails_service_check() && it.is_draining);
+            failed.map(move |it| Problem::service_check_failed(&it.host.name, &service.name))
+        });
+        failures.take(limits::SERVICE_PROBLEMS_SHOWN).collect()
+    }
+
+    /// Returns the reason for a check's result, if that is a failure.
+    fn check_failure(&self, id: TargetId, passes: Option<bool>) -> Option<&str> {
+        self.tables.balancer.last_failure(id).filter(|_| passes == Some(false))
+    }
+
+    /// Returns why a target is unhealthy in all its services.
+    fn host_failure(&self, host: &TargetReply) -> Option<&str> {
+        let reported = host.report.filter(|it| !it.healthy).map(|_| AGENT_FAILURE);
+        self.check_failure(host.id, host.serves).or(reported)
     }
 
     fn describe_default(&self, hosts: &Hosts<'_>) -> Option<BalancedService> {
@@ -143,11 +227,11 @@ impl Member {
         Some(BalancedService {
             name: DEFAULT.to_owned(),
             addresses: traffic.addresses.services().map(|it| it.to_string()).collect(),
-            ..with_targets(traffic.tunnel.spread, &self.default_states(hosts))
+            ..with_targets(traffic.tunnel.spread, None, &self.default_states(hosts))
         })
     }
 
-    fn default_states<'a>(&self, hosts: &Hosts<'a>) -> Vec<BackendState<'a>> {
+    fn default_states<'a>(&'a self, hosts: &Hosts<'a>) -> Vec<BackendState<'a>> {
         // A host's count covers all services.
         let mut named_flows: BTreeMap<TargetId, u64> = BTreeMap::new();
         for backend in self.cx.config.services().iter().flat_map(|it| &it.backends) {
@@ -161,6 +245,9 @@ impl Member {
             weight: host.weight,
             is_backup: false,
             passes_check: None,
+            is_unproven: false,
+            failure: self.host_failure(host),
+            is_silent: self.targets.is_silent(host.id),
             is_draining: host.draining,
             drain_deadline_s: host.drain_deadline_s,
             gets_new_flows: host.up && !host.draining && host.weight > 0 && host.open,
@@ -170,7 +257,7 @@ impl Member {
     }
 
     fn backend_states<'a>(
-        &self,
+        &'a self,
         now: Nanos,
         service: &ServiceConfig,
         hosts: &Hosts<'a>,
@@ -179,13 +266,19 @@ impl Member {
         let state = |backend: &Backend| {
             let host = *hosts.get(&backend.target)?;
             let status = self.backend_status(backend.id);
+            let passes_check = status.and_then(|it| it.passes_check);
+            let failure = self.check_failure(backend.id, passes_check);
+
             let deadline = records.drain_deadline(backend.id);
             let left_s = deadline.map(|at| at.saturating_sub(self.ike.unix_s(now)));
             Some(BackendState {
                 host,
                 weight: backend.weight,
                 is_backup: backend.is_backup,
-                passes_check: status.and_then(|it| it.passes_check),
+                passes_check,
+                is_unproven: fails_closed(service) && passes_check.is_none(),
+                failure: failure.or_else(|| self.host_failure(host)),
+                is_silent: self.targets.is_silent(backend.id),
                 is_draining: host.draining || records.is_draining(backend.id),
                 drain_deadline_s: left_s.into_iter().chain(host.drain_deadline_s).min(),
                 gets_new_flows: status.is_some_and(|it| it.gets_new_flows),
@@ -206,14 +299,18 @@ fn describe(service: &ServiceConfig, states: &[BackendState<'_>]) -> BalancedSer
         protocols: service.protocols.iter().copied().map(protocol).collect(),
         ports: service.ports.iter().map(ports).collect(),
         target_port: service.target_port.map(u32::from),
-        check: service.check.as_ref().map(check_text).unwrap_or_default(),
-        ..with_targets(service.affinity, states)
+        check: service.check.as_ref().map(ToString::to_string).unwrap_or_default(),
+        ..with_targets(service.affinity, service.policy.min_healthy, states)
     }
 }
 
-/// Returns a service's description for the operator with only its affinity and targets filled in,
+/// Returns a service's description for the operator with only its affinity, health and targets,
 /// which every kind of service has.
-fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedService {
+fn with_targets(
+    affinity: Affinity,
+    min_healthy: Option<u32>,
+    states: &[BackendState<'_>],
+) -> BalancedService {
     let affinity = match affinity {
         Affinity::Connection => "flow",
         Affinity::Peer => "peer",
@@ -221,26 +318,11 @@ fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedServ
     };
     BalancedService {
         affinity: affinity.to_owned(),
+        min_healthy,
+        state: ServiceHealth::of(states, min_healthy).name().to_owned(),
         healthy_targets: states.iter().map(|it| u32::from(it.is_available())).sum(),
         targets: states.iter().map(BackendState::describe).collect(),
         ..BalancedService::default()
-    }
-}
-
-/// Formats a health check as the configuration spells it.
-fn check_text(check: &Check) -> String {
-    match check {
-        Check::Tcp { port } => format!("tcp:{port}"),
-        Check::Http { port, path, .. } => format!("http:{port}{path}"),
-        Check::Tls { port, name } => format!("tls:{port}/{name}"),
-        Check::Dns { port, name } => format!("dns:{port}/{name}"),
-        Check::Udp { port, payload, answer: None } if payload.is_empty() => format!("udp:{port}"),
-        Check::Udp { port, payload, answer: None } => {
-            format!("udp:{port}/{}", hex::encode(payload))
-        }
-        Check::Udp { port, payload, answer: Some(answer) } => {
-            format!("udp:{port}/{}/{}", hex::encode(payload), hex::encode(answer))
-        }
     }
 }
 

@@ -23,6 +23,7 @@ use holdfast_api::{ChildSa, Problem, Role};
 use holdfast_cluster::{ChangeMetadata, Incarnation, MemberId, Owner};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Role as RaftRole;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The overall status, as seen by one member.
@@ -311,7 +312,9 @@ impl Member {
             .chain(self.crls.notices())
             .chain(self.initiator.notices(&self.cx))
             .chain(self.tunnel_notices(now))
+            .chain(self.targets.silence_notices(&self.cx.config))
             .chain(self.bgp_notices(now))
+            .chain(self.drained_target_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
             .chain(self.networks.host_reports().flat_map(|it| it.notices.clone()))
@@ -367,7 +370,6 @@ impl Member {
         self.succession.balancer_problem(&self.cx).into_iter().for_each(&mut *add);
         self.networks.measured_problems(&self.cx, add);
         self.target_problems(now, add);
-        self.agent_problems(now, add);
         self.nat.problems(now, add);
         self.networks.host_reports().flat_map(|it| it.problems.clone()).for_each(&mut *add);
         self.bgp_problems(now, add);
@@ -386,18 +388,58 @@ impl Member {
         }
     }
 
+    /// Returns whether this member can judge the targets. A member whose inside port has failed would
+    /// blame them for its own fault.
+    fn sees_targets(&self) -> bool {
+        !self.cx.config.is_witness() && self.succession.hears_neighbours(Side::Inside)
+    }
+
     fn target_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
-        // A member whose inside port has failed would blame the targets for its own fault.
-        if self.cx.config.is_witness() || !self.succession.hears_neighbours(Side::Inside) {
-            return;
-        }
         let targets = self.target_replies(now);
-        self.service_problems(now, &targets, add);
-        if self.tables.retention().fails_open() {
-            add(Problem::failing_open(FAILING_OPEN));
+        if self.sees_targets() {
+            self.service_problems(now, &targets, add);
+            if self.tables.retention().fails_open() {
+                add(Problem::failing_open(FAILING_OPEN));
+            }
+            self.targets.silence_problems(&self.cx.config, add);
+            self.networks.conflict_problems(&self.cx, now, add);
+            self.targets.flow_table_problems(now, add);
         }
-        self.networks.conflict_problems(&self.cx, now, add);
-        self.targets.flow_table_problems(now, add);
+
+        let (_, undrained) = self.host_failures(now, &targets);
+        undrained.into_iter().for_each(add);
+    }
+
+    /// Returns one notice for each drained target that has failed, as it may during maintenance.
+    fn drained_target_notices(&self, now: Nanos) -> Vec<Problem> {
+        if !self.sees_targets() || self.state().draining().next().is_none() {
+            return Vec::new();
+        }
+
+        let targets = self.target_replies(now);
+        let (mut failures, _) = self.host_failures(now, &targets);
+        failures.extend(self.drained_backend_failures(now, &targets));
+
+        let mut seen = BTreeSet::new();
+        failures.retain(|it| seen.insert(it.subject.clone()));
+        failures.iter().map(|it| Problem::drained_target_failed(&it.subject, &it.what)).collect()
+    }
+
+    /// Returns the failures of the drained and of the undrained targets, regardless of services.
+    fn host_failures(&self, now: Nanos, targets: &[TargetReply]) -> (Vec<Problem>, Vec<Problem>) {
+        let mut failures = Vec::new();
+        let mut add = |failure: Problem| failures.push(failure);
+        if self.sees_targets() {
+            self.host_problems(targets, &mut add);
+        }
+        self.agent_problems(now, &mut add);
+
+        let drained: BTreeSet<_> =
+            targets.iter().filter(|it| it.draining).map(|it| it.name.as_str()).collect();
+        failures.into_iter().partition(|it| drained.contains(it.subject.as_str()))
+    }
+
+    fn host_problems(&self, targets: &[TargetReply], add: &mut impl FnMut(Problem)) {
         let configured = self.cx.config.targets().iter();
         for (target, config) in targets.iter().zip(configured).filter(|(target, _)| !target.up) {
             if config.needs_agent() && !self.targets.shows_life(target.id) {
@@ -407,7 +449,7 @@ impl Member {
             let question = if target.address.is_ipv6() { "ND" } else { "ARP" };
             add(Problem::target_down(&target.name, target.address, question));
         }
-        for target in &targets {
+        for target in targets {
             notice_problems(target, add);
         }
     }

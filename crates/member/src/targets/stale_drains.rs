@@ -25,7 +25,12 @@ impl Targets {
         let state = cx.replica.state();
         stale.retain(|id| state.is_draining(*id));
         stale.extend(backend_ids(before).filter(|id| state.is_draining(*id)));
-        for id in backend_ids(cx.config.services()) {
+        // A server that is removed together with its last service gets the same name when it returns.
+        let hosts = before.iter().flat_map(|service| &service.backends).map(|it| it.target);
+        stale.extend(hosts.filter(|id| state.is_draining(*id)));
+
+        let targets = cx.config.targets().iter().map(|it| it.id);
+        for id in backend_ids(cx.config.services()).chain(targets) {
             stale.remove(&id);
         }
     }

@@ -39,6 +39,7 @@ fn config_hashes_compared_between_nodes_change_when_a_service_is_added_or_change
             backends: Vec::new(),
             check: None,
             affinity: Affinity::Connection,
+            policy: Default::default(),
         }));
         ConfigComparison::new(&config).digests()
     });

@@ -79,7 +79,15 @@ fn node_that_stops_being_active_keeps_its_sas_dormant_and_is_ready_at_once() {
     member.relinquish(now, crate::LossCause::Leadership);
     let commands = worker_commands(&mut member);
     assert!(
-        matches!(commands[..], [WorkerCommand::StandBy, WorkerCommand::StandBy]),
+        matches!(
+            commands[..],
+            [
+                WorkerCommand::StandBy,
+                WorkerCommand::StandBy,
+                WorkerCommand::ForgetFlows,
+                WorkerCommand::ForgetFlows
+            ]
+        ),
         "{commands:?}"
     );
     assert_eq!(member.sas.installation_due(), None);

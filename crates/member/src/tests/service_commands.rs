@@ -3,14 +3,14 @@
 
 use super::*;
 use crate::{
-    Backend, Check, Delivery, OperatorReply, OperatorRequest, ServiceConfig, TargetConfig,
-    TargetEvent, TargetReport,
+    Backend, Check, Delivery, OperatorReply, OperatorRequest, ServiceConfig, ServicePolicy,
+    TargetConfig, TargetEvent, TargetReport,
 };
 use holdfast_api::{
     BalancedService, RequestKind, ResponseKind, ServiceDrain, ServiceList, ServiceListRequest,
 };
 use holdfast_cluster::TargetId;
-use holdfast_datapath::{WorkerCommand, WorkerEvent};
+use holdfast_datapath::{Keeps, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::{arp, ethernet};
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ struct Owner {
 
 /// Returns the service `s<id>` on the address 203.0.113.7, with these targets. The target t4 is a
 /// backup.
-fn service(id: u16, targets: &[u64]) -> ServiceConfig {
+pub(crate) fn service(id: u16, targets: &[u64]) -> ServiceConfig {
     let service = ServiceId(id.into());
     let backend = |target: &u64| Backend {
         id: Backend::id_of(service, TargetId(*target)),
@@ -43,7 +43,8 @@ fn service(id: u16, targets: &[u64]) -> ServiceConfig {
         ports: vec![(id, id)],
         target_port: None,
         backends: targets.iter().map(backend).collect(),
-        check: Some(Check::Http { port: 80, path: "/health".into(), host: None }),
+        check: Some(Check::Http(crate::HttpCheck::new(80, "/health")).into()),
+        policy: ServicePolicy::default(),
         affinity: holdfast_datapath::Affinity::Peer,
     }
 }
@@ -164,7 +165,10 @@ impl Owner {
     }
 
     fn set_services(&mut self, services: Vec<ServiceConfig>) {
-        let traffic = self.member.cx.config.traffic.as_ref().unwrap();
+        self.configure(self.member.cx.config.targets().to_vec(), services);
+    }
+
+    fn configure(&mut self, targets: Vec<TargetConfig>, services: Vec<ServiceConfig>) {
         let shared = crate::SharedConfig {
             credentials: Vec::new(),
             cas: Default::default(),
@@ -172,7 +176,7 @@ impl Owner {
             connection_digests: None,
             users: Default::default(),
             radius: Vec::new(),
-            targets: traffic.targets.clone(),
+            targets,
             services,
             addresses: None,
             groups: Default::default(),
@@ -191,6 +195,23 @@ impl Owner {
     fn weights(&self) -> Vec<u32> {
         let services = self.member.tables.balancer.services().backends.iter();
         services.flat_map(|backends| backends.iter().map(|backend| backend.weight)).collect()
+    }
+
+    /// Reports the results of a service's check for t1, t2 and so on.
+    fn set_checks(&mut self, service: u64, results: &[bool]) {
+        for (target, &serves) in (1..).zip(results) {
+            self.send_event(backend(service, target), TargetEvent::Checked { serves });
+        }
+    }
+
+    fn drain_whole(&mut self, name: &str, draining: bool) {
+        self.ask(RequestKind::TargetSet(holdfast_api::TargetSet { name: name.into(), draining }));
+        self.run_for_ms(100);
+    }
+
+    fn notices(&self) -> Vec<String> {
+        let notices = self.member.status(self.now).notices.into_iter().map(|it| it.what);
+        notices.filter(|what| what.contains("target")).collect()
     }
 
     fn problems(&self) -> Vec<String> {
@@ -337,4 +358,115 @@ fn backup_target_that_passes_its_first_health_check_before_the_regular_one_gets_
     let mut owner = Owner::new(vec![service(1, &[1, 4])]);
     owner.send_event(backend(1, 4), TargetEvent::Checked { serves: true });
     assert_eq!(owner.weights(), [8, 0]);
+}
+
+fn pair(id: u16, policy: ServicePolicy) -> ServiceConfig {
+    ServiceConfig { policy, ..service(id, &[1, 2]) }
+}
+
+#[test]
+fn failed_checks_are_a_problem_only_below_min_healthy() {
+    let needing =
+        |count| vec![pair(1, ServicePolicy { min_healthy: Some(count), ..<_>::default() })];
+    let mut owner = Owner::new(needing(1));
+    let below = "service s1 has only 1 of the 2 healthy targets that it needs";
+
+    for (needed, results, state, problem) in [
+        (1, [true, false], "ok", None),
+        (2, [true, false], "degraded", Some(below)),
+        (1, [false, false], "down", Some("service s1 has no healthy target")),
+        (0, [false, false], "ok", None),
+    ] {
+        owner.set_services(needing(needed));
+        owner.set_checks(1, &results);
+        assert_eq!(owner.problems().first().map(String::as_str), problem);
+        assert_eq!(owner.page(ServiceListRequest::default()).services[1].state, state);
+        assert_eq!(owner.notices(), [""; 0]);
+    }
+}
+
+#[test]
+fn fail_open_of_a_service_decides_on_targets_without_a_passed_check() {
+    let with = |id, fail_open| pair(id, ServicePolicy { fail_open, ..<_>::default() });
+    let mut owner = Owner::new(vec![with(1, Some(true)), with(2, None), with(3, Some(false))]);
+    assert_eq!(owner.weights(), [8, 8, 8, 8, 0, 0]);
+    assert_eq!(owner.states()[2], "0: closed closed");
+    assert_eq!(owner.problems(), ["service s3 has no healthy target"]);
+
+    owner.set_checks(3, &[true]);
+    assert_eq!(owner.weights(), [8, 8, 8, 8, 8, 0]);
+
+    (1..=3).for_each(|service| owner.set_checks(service, &[false, false]));
+    assert_eq!(owner.weights(), [8, 8, 0, 0, 0, 0]);
+}
+
+#[test]
+fn reset_on_failure_waits_for_another_target_or_the_grace_period_and_yields_to_fail_open() {
+    let resets = ServicePolicy { reset_on_failure: true, ..<_>::default() };
+    let open = ServicePolicy { fail_open: Some(true), ..resets };
+    let services = vec![pair(1, resets), pair(2, open), service(3, &[1, 2])];
+    let mut owner = Owner::with_targets(services, |target| target.grace_period_ms = 3_000);
+
+    for (results, wait_ms, expected) in [
+        ([true, false], 0, [Keeps::All; 3]),
+        ([false, false], 0, [Keeps::All; 3]),
+        ([false, true], 0, [Keeps::Reset, Keeps::Reset, Keeps::All]),
+        ([true, false], 0, [Keeps::All; 3]),
+        ([false, false], 3_000, [Keeps::Reset, Keeps::All, Keeps::All]),
+    ] {
+        (1..=3).for_each(|service| owner.set_checks(service, &results));
+        owner.run_for_ms(wait_ms);
+        let keeps =
+            [1, 2, 3].map(|service| owner.member.tables.balancer.keeps(backend(service, 1)));
+        assert_eq!(keeps, expected, "{results:?} for {wait_ms} ms");
+    }
+}
+
+#[test]
+fn failure_of_a_drained_target_is_one_notice_until_it_is_undrained() {
+    let mut owner = Owner::new(vec![service(1, &[1, 2]), service(2, &[1, 2])]);
+    owner.drain(["s1", "t1"], true, None);
+    (1..=2).for_each(|service| owner.set_checks(service, &[false, true]));
+    assert_eq!(owner.problems(), ["target t1 fails the health check of service s2"]);
+    let notice = "target t1 fails the health check of service s1 (the target is drained)";
+    assert_eq!(owner.notices(), [notice]);
+
+    owner.send_event(TargetId(1), TargetEvent::Joined);
+    owner.run_for_ms(1_000);
+    owner.drain_whole("t1", true);
+    owner.send_event(TargetId(1), TargetEvent::Left);
+    owner.send_event(TargetId(1), TargetEvent::Checked { serves: false });
+    assert_eq!(owner.problems(), [""; 0]);
+    assert_eq!(owner.notices(), ["target t1 fails its health check (the target is drained)"]);
+
+    owner.drain_whole("t1", false);
+    assert_eq!(owner.problems().len(), 3, "{:?}", owner.problems());
+}
+
+#[test]
+fn service_list_has_the_latest_reason_only_while_a_check_fails() {
+    let mut owner = Owner::new(vec![service(1, &[1])]);
+    let shown = |owner: &mut Owner| {
+        owner.page(ServiceListRequest::default()).services[1].targets[0].failure.clone()
+    };
+
+    for target in [backend(1, 1), TargetId(1)] {
+        for reason in ["status 503", "timed out"] {
+            owner.member.handle(owner.now, Input::CheckFailure { target, reason: reason.into() });
+            owner.send_event(target, TargetEvent::Checked { serves: false });
+            assert_eq!(shown(&mut owner).as_deref(), Some(reason));
+        }
+        owner.send_event(target, TargetEvent::Checked { serves: true });
+        assert_eq!(shown(&mut owner), None);
+    }
+}
+
+#[test]
+fn drain_of_a_server_ends_when_it_is_removed_together_with_its_service() {
+    let mut owner = Owner::new(vec![service(1, &[1, 2])]);
+    owner.drain_whole("t1", true);
+    owner.drain_whole("t2", true);
+
+    owner.configure(owner.member.cx.config.targets()[1..].to_vec(), Vec::new());
+    assert_eq!(owner.member.state().draining().collect::<Vec<_>>(), [TargetId(2)]);
 }

@@ -17,7 +17,7 @@ const ALL_PORTS_MS: u64 = 800;
 
 /// Returns a simulated cluster with these configuration settings, whose client then begins 64 flows
 /// to port 7.
-fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
+pub(super) fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
     let mut world = world(Setup { peers: 1, shared_settings: true, ..setup });
     world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("a revision");
     settings.iter().for_each(|(name, text)| set(&mut world, name, text));
@@ -29,7 +29,7 @@ fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
     world
 }
 
-fn set(world: &mut World, name: &str, text: &str) {
+pub(super) fn set(world: &mut World, name: &str, text: &str) {
     world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("a stable revision");
     let next = world.revision().map(|revision| revision + 1);
     let change = RequestedSettings::Some(vec![(name.to_owned(), Some(text.as_bytes().into()))]);
@@ -66,14 +66,14 @@ fn open_flows(world: &mut World) -> String {
     backends(all.iter().filter(|(source, _)| !known.contains_key(*source)).map(|(_, it)| it))
 }
 
-fn set_check(world: &mut World, service: &str, target: u64, serves: bool) {
+pub(super) fn set_check(world: &mut World, service: &str, target: u64, serves: bool) {
     let backend = Backend::id_of(service_id(service), TargetId(target));
     for member in [1, 2, 3].map(MemberId) {
         world.target_event(member, backend, TargetEvent::Checked { serves });
     }
 }
 
-fn take_over(world: &mut World) {
+pub(super) fn take_over(world: &mut World) {
     let first = owner(world);
     world.kill(first);
     takeover_ms(world, first);
@@ -227,4 +227,24 @@ fn explain_command_names_the_service_that_a_packet_matches_or_reports_that_none_
     assert_eq!((format!("{}/{}", served.service, served.target), served.row), (backend, None));
     assert_eq!(unmatched.service, "");
     assert_eq!(unmatched.to_target.unwrap().drop_reason, "no_service");
+}
+
+#[test]
+fn service_that_fails_closed_follows_only_the_new_owners_own_checks_after_a_failover() {
+    for (results, expected) in [(&[][..], ""), (&[false, true], "echo/t2")] {
+        let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
+        set(&mut world, "service.echo", "7 t1 t2 fail-closed");
+        let first = owner(&world);
+        let backend = |target| Backend::id_of(service_id("echo"), TargetId(target));
+        world.target_event(first, backend(1), TargetEvent::Checked { serves: true });
+        assert_eq!(open_flows(&mut world), "echo/t1");
+
+        world.kill(first);
+        run_until_replaced(&mut world, first);
+        let second = owner(&world);
+        for (target, &serves) in (1..).zip(results) {
+            world.target_event(second, backend(target), TargetEvent::Checked { serves });
+        }
+        assert_eq!(open_flows(&mut world), expected);
+    }
 }

@@ -9,9 +9,12 @@ use crate::config::{Addresses, Backend, MemberConfig, ServiceConfig, TargetConfi
 use crate::event::{MemberEvent, VacateCause};
 use crate::limits;
 use crate::targets::announcements::{Eligibility, QUARTERS};
-use crate::targets::retention::{Condition, Retention};
+use crate::targets::retention::{Condition, OnFailure, Retention};
+use crate::targets::silence::SilentBackends;
 use holdfast_cluster::{State, TargetId};
-use holdfast_datapath::{BackendState, ConnectionCount, ServiceDefinition, ServiceMap, Services};
+use holdfast_datapath::{
+    BackendState, ConnectionCount, Keeps, ServiceDefinition, ServiceMap, Services,
+};
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +52,7 @@ pub(super) struct NamedServices {
     services: Vec<(ServiceId, Service)>,
     /// The health and drain state of each target when the services' weights were last computed.
     hosts: BTreeMap<TargetId, Condition>,
+    silent: SilentBackends,
     published: Services,
     /// The time of the earliest timer of any load-balanced service.
     due: Option<Nanos>,
@@ -64,6 +68,12 @@ fn definition(service: &ServiceConfig) -> ServiceDefinition {
         affinity: service.affinity,
         backends: service.backends.iter().map(|it| (it.id.0, it.target.0)).collect(),
     }
+}
+
+/// Returns whether only targets that have passed the service's check on this member get new flows.
+/// Any other target could be a database's replica.
+pub(crate) fn fails_closed(service: &ServiceConfig) -> bool {
+    service.check.is_some() && service.policy.fail_open == Some(false)
 }
 
 /// Returns the addresses of the default service, or none if it has no target.
@@ -174,9 +184,19 @@ impl NamedServices {
         self.service_of(backend)?.checks.get(&backend).copied()
     }
 
-    /// Returns whether a backend's service gives new flows to backends that fail their checks.
-    pub(super) fn fails_open(&self, backend: TargetId) -> bool {
-        self.service_of(backend).is_some_and(|service| service.retention.fails_open())
+    pub(super) fn awaits_checks(&self, config: &MemberConfig) -> bool {
+        self.services.iter().zip(config.services()).any(|((_, service), configured)| {
+            fails_closed(configured)
+                && service.checks.len() < configured.backends.len()
+                && !service.checks.values().any(|passes| *passes)
+        })
+    }
+
+    pub(super) fn set_silent(&mut self, silent: SilentBackends) {
+        for backend in self.silent.differences(&silent) {
+            self.review_backend(backend);
+        }
+        self.silent = silent;
     }
 
     pub(super) const fn published(&self) -> &Services {
@@ -204,7 +224,8 @@ impl NamedServices {
         }
         let changed = targets.iter().filter(|it| self.hosts.insert(it.id, **it) != Some(**it));
         let changed: BTreeSet<TargetId> = changed.map(|it| it.id).collect();
-        let inputs = Inputs { config, state, now, unix_s, hosts: &self.hosts };
+        let inputs =
+            Inputs { config, state, now, unix_s, hosts: &self.hosts, silent: &self.silent };
         let services = self.services.iter_mut().zip(config.services());
         for (at, ((_, service), configured)) in services.enumerate() {
             let is_affected = || configured.backends.iter().any(|it| changed.contains(&it.target));
@@ -229,6 +250,7 @@ impl NamedServices {
 fn are_alike(before: &[BackendState], after: &[BackendState]) -> bool {
     let is_alike = |(one, other): (&BackendState, &BackendState)| {
         (one.weight, one.keeps) == (other.weight, other.keeps)
+            && one.trial == other.trial
             && one.connections.is_shared_with(&other.connections)
     };
     before.iter().zip(after).all(is_alike)
@@ -241,19 +263,26 @@ struct Inputs<'a> {
     now: Nanos,
     unix_s: u64,
     hosts: &'a BTreeMap<TargetId, Condition>,
+    silent: &'a SilentBackends,
 }
 
 impl Service {
     /// Returns a target's health and drain state within one service, which is never better than the
     /// target's overall state.
-    fn condition(&self, inputs: &Inputs<'_>, backend: &Backend) -> Condition {
+    fn condition(
+        &self,
+        inputs: &Inputs<'_>,
+        service: &ServiceConfig,
+        backend: &Backend,
+    ) -> Condition {
         let host = inputs.hosts.get(&backend.target).copied().unwrap_or(Condition::ABSENT);
         let deadline = inputs.state.drain_deadline(backend.id);
         let deadline_in_s = deadline.map(|at| at.saturating_sub(inputs.unix_s));
         let healthy = host.eligibility.healthy && self.checks.get(&backend.id) != Some(&false);
+        let is_unproven = fails_closed(service) && !self.checks.contains_key(&backend.id);
         Condition {
             id: backend.id,
-            weight: backend.weight,
+            weight: if is_unproven { 0 } else { backend.weight },
             eligibility: Eligibility { healthy, ..host.eligibility },
             draining: host.draining || inputs.state.is_draining(backend.id),
             deadline_in_s: deadline_in_s.into_iter().chain(host.deadline_in_s).min(),
@@ -268,10 +297,16 @@ impl Service {
         events: &mut Vec<MemberEvent>,
     ) -> Arc<[BackendState]> {
         let Inputs { config, now, .. } = *inputs;
-        let conditions: Vec<Condition> =
-            service.backends.iter().map(|backend| self.condition(inputs, backend)).collect();
-        let changes =
-            self.retention.review(now, self.trusted_until, &conditions, config.may_fail_open());
+        let conditions: Vec<Condition> = service
+            .backends
+            .iter()
+            .map(|backend| self.condition(inputs, service, backend))
+            .collect();
+        let on_failure = OnFailure {
+            may_fail_open: service.policy.fail_open.unwrap_or_else(|| config.may_fail_open()),
+            resets: service.policy.reset_on_failure,
+        };
+        let changes = self.retention.review(now, self.trusted_until, &conditions, on_failure);
         let name = || Some(service.name.clone());
         events.extend(
             changes.fails_open.map(|active| MemberEvent::FailOpen { active, service: name() }),
@@ -304,9 +339,11 @@ impl Service {
         let has_open_backup = uses_backups && conditions.iter().any(is_open);
         let mut inherited =
             conditions.iter().filter(|it| self.inherited.contains_key(&it.id)).peekable();
+        let is_barred = |it: &Condition| fails_closed(service) && !it.eligibility.healthy;
         let is_trusted = now < self.trusted_until
             && inherited.peek().is_some()
-            && inherited.all(|it| !it.draining && it.weight > 0);
+            && inherited.all(|it| !it.draining && it.weight > 0 && !is_barred(it));
+
         let state = |(backend, condition): (&Backend, &Condition)| {
             let quarters = self.slow_start.quarters(now, condition).unwrap_or(QUARTERS);
             let weight = if is_trusted {
@@ -317,13 +354,24 @@ impl Service {
                 0
             };
             let connections = self.connections.entry(backend.id).or_default().clone();
-            BackendState { weight, keeps: self.retention.keeps(backend.id), connections }
+
+            // The previous owner may have seen a recovery that this member is about to see.
+            let is_spared = now < self.trusted_until && self.inherited.contains_key(&backend.id);
+            let keeps = match self.retention.keeps(backend.id) {
+                Keeps::Reset if is_spared => Keeps::All,
+                keeps => keeps,
+            };
+            BackendState { weight, keeps, connections, trial: None }
         };
-        let states = backends().map(state).collect();
+        let mut states: Vec<_> = backends().map(state).collect();
+        if !is_trusted {
+            inputs.silent.avoid(service, &mut states);
+        }
+
         self.has_open_backup = has_open_backup;
         let timers =
             [self.trusted_until, self.slow_start.next].into_iter().chain(self.retention.due());
         self.due = timers.filter(|end| *end > now).min().unwrap_or(Nanos::MAX);
-        states
+        states.into()
     }
 }
