@@ -103,6 +103,10 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 /// The maximum bytes of a connection's recorded failure.
 pub const CONNECTION_FAILURE_BYTES_MAX: usize = 160;
 
+/// The maximum bytes of all connection records in a snapshot, with their numbers and framing.
+pub const CONNECTION_RECORDS_BYTES_MAX: usize =
+    CONNECTIONS_MAX * (CONNECTION_NAME_BYTES_MAX + CONNECTION_FAILURE_BYTES_MAX + 48);
+
 /// The maximum number of local users: more than 50000 employees.
 pub const USERS_MAX: usize = 65_536;
 

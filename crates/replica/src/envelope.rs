@@ -49,7 +49,7 @@ const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
 /// The maximum size of a Raft message between members in bytes, which is that of a snapshot with
 /// its header.
-pub const ENVELOPE_BYTES_MAX: usize = 960 * 1024 * 1024;
+pub const ENVELOPE_BYTES_MAX: usize = 968 * 1024 * 1024;
 
 // A snapshot has the active settings, a proposal that removes them and adds as many, the rollback
 // data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one. The last
@@ -62,6 +62,7 @@ const _: () = assert!(
         + limits::CRL_BYTES_MAX
         + limits::SESSIONS_BYTES_MAX
         + limits::BGP_BYTES_MAX
+        + limits::CONNECTION_RECORDS_BYTES_MAX
         + 320 * 1024 * 1024
         <= ENVELOPE_BYTES_MAX
 );
