@@ -7,10 +7,10 @@ use std::net::IpAddr;
 
 use holdfast_packet::Nanos;
 
-use crate::Connection;
 use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads, Proposal};
 use crate::sa::IkeSa;
 use crate::sa::half_open::{Fingerprint, HalfOpen};
+use crate::{Connection, Identity};
 
 /// The silence after which a NAT may have given a device's port to another one. RFC 4787 demands two
 /// minutes, but a sign of life can be recorded half a minute late.
@@ -39,14 +39,19 @@ impl LoginTime {
 }
 
 impl HalfOpen {
-    /// Returns a hash of what a device repeats at each login: its IKE proposals, which differ between
-    /// clients, and the IDi in `first_auth`, which with EAP is often its private address.
+    /// Returns a hash of a device's IKE proposals and its private address, if it sends that as its IDi
+    /// before EAP, as Windows does. Any other IDi can be the same on all devices of a user.
     pub(crate) fn device_fingerprint(&self, first_auth: &Payloads<'_>) -> Option<Fingerprint> {
+        let id_i = first_auth.id_i().ok()?;
+        if self.eap.is_none() || !Identity::parse(id_i).ok()?.is_private_address() {
+            return None;
+        }
+
         let (_, first) = Header::parse(&self.request).ok()?;
         let init = Payloads::parse(PayloadType(first), &self.request, HEADER_LEN).ok()?;
 
         let mut habits = Proposal::emit_all(&init.proposals().ok()?);
-        habits.extend_from_slice(first_auth.id_i().ok()?);
+        habits.extend_from_slice(id_i);
         Some(Fingerprint::of(&habits))
     }
 }

@@ -3,6 +3,7 @@
 use holdfast_crypto::{Group, PrfAlgorithm};
 use holdfast_ipsec::TrafficSelector;
 
+use super::restore::as_older_members_read;
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::codec::NotifyType;
 use crate::exchanges::follow_up::PendingIkeSa;
@@ -124,6 +125,9 @@ fn old_child_sa_stays_if_its_replacement_is_narrower_also_after_a_failover() {
             pair.gateway.sas.by_spi[&ike].is_replaced_without_rekey(old)
         });
         assert!(is_requested);
+        assert!(
+            as_older_members_read(&pair.gateway.sas.by_spi[&ike]).requested_replacement().is_none()
+        );
 
         let only_tcp = TrafficSelector { protocol: 6, ..TrafficSelector::host(GATEWAY) };
         pair.client

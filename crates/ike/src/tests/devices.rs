@@ -11,6 +11,7 @@ use holdfast_ipsec::{AddressRange, TrafficSelector};
 
 use super::crowd::{Crowd, outer};
 use super::lease::{device, leasing, pool};
+use super::restore::as_older_members_read;
 use super::{certificates, client};
 use crate::testing::ClientConfig;
 use crate::testing::certificates::CLIENT;
@@ -327,12 +328,6 @@ fn pool_is_exhausted_once_its_last_dynamic_address_is_leased() {
     assert_eq!((vacancy.free, vacancy.exhausted), (None, Some([inner(1), inner(2)])));
 }
 
-fn with_other_proposals(mut device: ClientConfig) -> ClientConfig {
-    let group = holdfast_crypto::Group::Ecp384;
-    device.ike_suites.push(crate::IkeSuite { group, ..device.ike_suites[0] });
-    device
-}
-
 #[test]
 fn idle_device_behind_a_nat_gets_its_address_again_without_requesting_it() {
     let mut config = gateway(pool());
@@ -350,6 +345,8 @@ fn idle_device_behind_a_nat_gets_its_address_again_without_requesting_it() {
         let mut crowd = Crowd::new(config.clone());
         let old = crowd.log_in(laptop(1));
         let spi = crowd.gateway.sas().next().unwrap().spi;
+        assert!(as_older_members_read(&crowd.gateway.sas.by_spi[&spi]).device.is_none());
+
         crowd.gateway.rekey_ike(crowd.now, spi).unwrap();
         crowd.run_ms(1_000);
         crowd.vanish(10);
@@ -361,6 +358,15 @@ fn idle_device_behind_a_nat_gets_its_address_again_without_requesting_it() {
         assert_eq!(crowd.log_in(laptop(host)) == old, host == 1, "{fails_over}, {host}");
         assert_eq!(crowd.gateway.sas().count(), usize::from(host));
     }
+
+    // Two phones with one profile cannot be told apart, so the sleeping one keeps its session.
+    let phone = ClientConfig { identity: crate::Identity::named("alice"), ..laptop(1) };
+    let mut crowd = Crowd::new(config);
+    let old = crowd.log_in(phone.clone());
+    crowd.vanish(10);
+    crowd.run_ms(600_000);
+    assert_ne!(crowd.log_in(phone), old);
+    assert_eq!(crowd.gateway.sas().count(), 2);
 }
 
 #[test]
@@ -376,7 +382,6 @@ fn device_that_gets_the_nat_port_of_a_sleeping_one_leaves_it_its_session_and_add
             let old = crowd.log_in(device.clone());
             crowd.vanish(10);
             crowd.run_ms(silent_ms);
-            let device = with_other_proposals(device);
             let new = crowd.log_in(if requests_old { wishing(device, old[0]) } else { device });
             assert_eq!(new == old, is_same, "{silent_ms} ms, {requests_old}");
             let sessions = if is_same && initial_contact { 1 } else { 2 };

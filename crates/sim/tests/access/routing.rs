@@ -270,7 +270,10 @@ fn link_local_address_of_a_bgp_peer_gets_no_route_unless_remote_ts_names_it() {
             destination: HOST.to_string(),
             ..Default::default()
         })));
-        assert!(format!("{reply:?}").contains("/32, to `remote_ts` of c100 and of its backup"), "{reply:?}");
+        assert!(
+            format!("{reply:?}").contains("/32, to `remote_ts` of c100 and of its backup"),
+            "{reply:?}"
+        );
     }
 }
 

@@ -158,6 +158,20 @@ fn narrowing_allowed_sources_that_widens_access_is_a_hazard() {
 }
 
 #[test]
+fn disabling_a_connection_whose_backup_tunnel_allows_more_is_a_hazard() {
+    assert_warns(
+        |it| {
+            let backup =
+                Connection { name: "backup".to_owned(), metric: 1, ..named(it, "acme").clone() };
+            it.connections.push(backup);
+            named(it, "acme").allow = Some(vec![ALLOW_DNS]);
+        },
+        |it| named(it, "acme").disabled = true,
+        "Hazard access_widened",
+    );
+}
+
+#[test]
 fn falling_to_a_wider_connection_or_to_none_is_a_hazard() {
     assert_warns(|_| (), |it| remove(it, "guests"), r#"Hazard access_widened: user "joe" will"#);
     assert_warns(
