@@ -199,6 +199,14 @@ pub enum Mutation {
     BusyPeerEndsTunnel,
     /// A peer's new address is not probed when an authentic packet comes from it (`holdfast_ike`).
     NewAddressNotProbed,
+    /// A target that answers no TCP handshakes counts as up, and keeps getting new flows.
+    SilentTargetStaysUp,
+    /// A silent main tunnel's SAs are discarded as soon as its backup answers (`holdfast_ike`).
+    BackupDiscardsMainSas,
+    /// A backup tunnel does not share the NAT ports of its main tunnel.
+    PortsBelongToTunnel,
+    /// One host's refused connections can keep all NAT ports of its site (`holdfast_datapath`).
+    RefusedMappingsKeepPorts,
 }
 
 impl Mutation {

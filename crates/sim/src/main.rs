@@ -5,7 +5,7 @@
 
 use clap::Parser;
 use holdfast_sim::line_rate::{DISKS_US, ManySas, OneTunnel, Row};
-use holdfast_sim::week::Week;
+use holdfast_sim::week::{Trace, Week};
 use holdfast_sim::world::ServiceCounts;
 use holdfast_sim::{Campaign, Mutation, Plan, Report, campaign, first_catch, run_verbose, shrink};
 use serde::Serialize;
@@ -56,15 +56,18 @@ struct Arguments {
     #[arg(long, requires = "line_rate", default_value_t = ManySas::FULL.frame_packets, value_parser = clap::value_parser!(u16).range(1..=64))]
     frame_packets: u16,
     /// Simulate a week of phones, laptops and branches with `--seed` (default 1), and fail if a peer
-    /// waits for traffic or loses its session.
+    /// waits for traffic, or loses its session or a TCP connection.
     #[arg(long, conflicts_with_all = ["seeds", "first", "keep", "each_mutation", "line_rate", "json", "jobs"])]
     week: bool,
     /// The length of `--week` in hours.
     #[arg(long, requires = "week", default_value_t = 168, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     hours: u64,
-    /// Print every event and IKE message of `--week`.
+    /// Print every event, IKE message and TCP segment of `--week`, each with its time and subject.
     #[arg(long, requires = "week")]
     trace: bool,
+    /// Run the timers of `--week` on time even while the cluster is idle, which is much slower.
+    #[arg(long, requires = "week")]
+    exact_timers: bool,
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
@@ -107,14 +110,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn week(&Arguments { seed, hours, mutation, trace, .. }: &Arguments) -> ExitCode {
-    let mut show = |line: &str| {
-        if trace {
-            println!("{line}");
-        }
-    };
-    let week = Week { seed: seed.unwrap_or(1), hours, mutation };
-    let Ok(report) = week.run(&mut show).inspect_err(|error| eprintln!("{error}")) else {
+fn week(&Arguments { seed, hours, mutation, trace, exact_timers, .. }: &Arguments) -> ExitCode {
+    let show: Trace<'_> = &mut |line| println!("{line}");
+    let week = Week { seed: seed.unwrap_or(1), hours, mutation, exact_timers };
+    let Ok(report) = week.run(trace.then_some(show)).inspect_err(|error| eprintln!("{error}"))
+    else {
         return ExitCode::FAILURE;
     };
     report.violations.iter().for_each(|violation| println!("FAILED: {violation}"));

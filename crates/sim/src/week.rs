@@ -5,7 +5,12 @@
 //! allowed must have traffic within 5 s, and must not lose its session. The module `judge` lists the
 //! waits that a peer's own timers impose. The invariants of every simulation are checked too.
 //!
+//! The users keep TCP connections open through clear delivery, NAT delivery and source NAT, while
+//! targets fail silently, a branch moves to its backup tunnel, and an application keeps retrying.
+//! A connection may end only for one of the causes in the module `connection`.
+//!
 //! ```text
+//!   Site: User (TCP) behind one or two Remotes                      Farm: Servers --v
 //!   Remote: Device (IKE), ESP, BGP, Judge --> Line: NAT, delay, loss --> router --> World
 //!   Deck: draws every kind of event once before it repeats one          Operator --^
 //! ```
@@ -14,23 +19,33 @@
 //! members and a witness with a tick of 500 ms, so that a failover takes about 2 s of the 5 s.
 
 mod cast;
+mod connection;
+mod farm;
 mod gateway;
 mod journal;
 mod judge;
 mod line;
 mod operator;
 mod remote;
+mod retrying;
+mod server;
+mod site;
 mod spoke;
+mod tcp;
+mod user;
 
-use crate::world::World;
+use crate::world::{Routed, World};
 use cast::{CAST, Event};
+use farm::Farm;
 use holdfast_cluster::{MemberId, Mutation};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 use journal::Journal;
 use operator::Operator;
 use remote::Remote;
+use site::Site;
 use std::collections::BTreeMap;
+use tcp::Segment;
 
 /// The time in which the cluster forms, before the first login.
 const START_MS: u64 = 20_000;
@@ -44,7 +59,12 @@ pub struct Week {
     pub hours: u64,
     /// A bug to inject on purpose. The run then ends at the first violation.
     pub mutation: Option<Mutation>,
+    /// Whether the members' timers are exact even while the cluster is idle, which is much slower.
+    pub exact_timers: bool,
 }
+
+/// A receiver of each line of a run's history.
+pub type Trace<'a> = &'a mut dyn FnMut(&str);
 
 /// The result of a run.
 #[derive(Debug, Default)]
@@ -86,47 +106,98 @@ fn about_ms(random: &mut Prng, seconds: &[u64]) -> u64 {
 
 impl Week {
     /// The deliberate bugs that the week is there to detect.
-    pub const MUTATIONS: [Mutation; 3] = [
+    pub const MUTATIONS: [Mutation; 7] = [
         Mutation::BgpSessionEndsWithSa,
         Mutation::BusyPeerEndsTunnel,
         Mutation::NewAddressNotProbed,
+        Mutation::SilentTargetStaysUp,
+        Mutation::BackupDiscardsMainSas,
+        Mutation::PortsBelongToTunnel,
+        Mutation::RefusedMappingsKeepPorts,
     ];
 
     /// Runs the simulation, and passes each line of its history to `trace`.
     ///
     /// # Errors
     /// Fails if the cluster cannot be started or configured.
-    pub fn run(self, trace: &mut dyn FnMut(&str)) -> Result<Report, String> {
+    pub fn run(self, trace: Option<Trace<'_>>) -> Result<Report, String> {
         let mut world = World::new(gateway::setup(self)?).map_err(|error| error.to_string())?;
         world.attach_router();
         world.isolate_ports();
+        world.expect_translated(cast::is_translated);
         world.run_for_ms(START_MS);
+        if !self.exact_timers {
+            world.delay_idle_timers();
+        }
+
         let (mut random, mut journal) = (Prng::new(!self.seed), Journal::new(trace));
         let (start, has_nat) = (world.now(), self.seed % 2 == 1);
         let remote = |(number, role)| Remote::new(start, number, role, has_nat, random.next_u64());
         let mut remotes: Vec<Remote> = (0..).zip(&CAST).map(remote).collect();
         let mut operator = Operator::new(start, random.next_u64());
+        let mut farm = Farm::new(start, random.next_u64());
+        let site = |main| Site::new(start, &remotes, main, random.next_u64());
+        let mut sites: Vec<Site> = (0..remotes.len()).filter_map(site).collect();
+
         let end = start.plus_secs(self.hours.saturating_mul(3_600));
         let mut logged = BTreeMap::new();
         while world.now() < end && (self.mutation.is_none() || journal.report.violations.is_empty())
         {
-            let due = remotes.iter().map(Remote::deadline).fold(operator.deadline(), Nanos::min);
-            for packet in world.run_until_routed(due.min(end)) {
-                remotes.iter_mut().for_each(|remote| remote.line.offer(world.now(), &packet));
+            let due = operator.deadline().min(farm.deadline()).min(end);
+            let due = sites.iter().map(|site| site.deadline(&remotes)).fold(due, Nanos::min);
+            for routed in world.run_until_routed(due) {
+                deliver(&mut world, routed, &mut remotes, &mut farm, &mut journal);
             }
             copy_events(&world, &mut logged, &mut journal);
-            operator.run(&mut world, &mut remotes, &mut journal)?;
+
             let now = world.now();
-            for remote in remotes.iter_mut().filter(|remote| remote.deadline() <= now) {
-                let event = remote.run(&mut world, &mut journal);
-                if matches!(event, Some(Event::RekeyWhileBusy | Event::RekeyWhileRoaming)) {
-                    operator.rekey(&mut world, remote);
+            operator.run(&mut world, &mut remotes, &mut journal)?;
+            if std::mem::take(&mut operator.has_crashed_owner) {
+                sites.iter_mut().for_each(|site| site.user.note_crash(now));
+            }
+            if let Some(service) = farm.run(&mut world, &mut journal) {
+                sites.iter_mut().for_each(|site| site.rush(now, service, &mut remotes));
+            }
+
+            for site in &mut sites {
+                if now < site.deadline(&remotes) {
+                    continue;
+                }
+                for (number, event) in site.run(&mut world, &mut remotes, &farm, &mut journal) {
+                    if matches!(event, Event::RekeyWhileBusy | Event::RekeyWhileRoaming) {
+                        operator.rekey(&mut world, &remotes[number]);
+                    }
                 }
             }
         }
+
         let mut report = Report { steps: world.steps(), ..journal.report };
         report.violations.extend(world.final_violations().iter().map(ToString::to_string));
         Ok(report)
+    }
+}
+
+/// Passes a packet of the gateway to its peer's line or to its server.
+fn deliver(
+    world: &mut World,
+    routed: Routed,
+    remotes: &mut [Remote],
+    farm: &mut Farm,
+    journal: &mut Journal<'_>,
+) {
+    match routed {
+        Routed::ToPeer(packet) => {
+            remotes.iter_mut().for_each(|remote| remote.line.offer(world.now(), &packet));
+        }
+        Routed::ToHost(number, packet) => {
+            match (farm.servers.get_mut(number), Segment::parse(&packet)) {
+                (Some(server), Some(segment)) => server.receive(world, &segment, journal),
+                (_, segment) => {
+                    let text = format!("host {number} got a stray or corrupt segment: {segment:?}");
+                    journal.violation(world.now(), journal::CLUSTER, text);
+                }
+            }
+        }
     }
 }
 

@@ -35,6 +35,7 @@ mod dual_stack;
 mod faults;
 mod helpers;
 mod host;
+mod idle;
 mod impairment;
 mod lan;
 mod livelock;
@@ -86,7 +87,7 @@ pub(crate) use setup::COMMON;
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
 pub use shards::{ShardFault, shards_of};
 pub use site::{FLOATING, Site};
-pub(crate) use swarm::ROUTER;
+pub(crate) use swarm::{ROUTER, Routed};
 pub use watch::{Cause, Request, ServiceCounts};
 pub(crate) use watch::{FIRST_LIST_MS, GROUP_CONNECTIONS};
 
@@ -165,6 +166,8 @@ pub struct World {
     crash_monitors: Prng,
     queue: BTreeMap<(Nanos, u64), Event>,
     queued: u64,
+    /// The time after which the members' timers may run late.
+    exact_until: Nanos,
     config: MemberConfig,
     /// Changes to the configuration files of individual simulated members.
     edits: BTreeMap<MemberId, fn(&mut MemberConfig)>,
@@ -239,6 +242,7 @@ impl World {
             now: Nanos::from_secs(1),
             queue: BTreeMap::new(),
             queued: 0,
+            exact_until: Nanos::MAX,
             nodes: BTreeMap::new(),
             peers: (0..setup.peers.min(PEERS_MAX))
                 .map(|number| Peer::new(&peer_setup(&setup, number)))
@@ -279,7 +283,7 @@ impl World {
         };
         world.watch = world.setup.services.then(|| Watch::new(&world.peers));
         if world.setup.source_nat {
-            world.checks.expect_source_nat();
+            world.expect_translated(|_| true);
         }
         if world.setup.helpers.count > 0 {
             world.checks.expect_esp_in_order();
@@ -451,7 +455,7 @@ impl World {
 
     fn next_moment(&self) -> Nanos {
         let queued = self.queue.first_key_value().map(|((at, _), _)| *at);
-        let deadlines = self.nodes.values().filter_map(Node::next_deadline);
+        let deadlines = self.nodes.values().filter_map(|node| self.wake_time(node));
         let peers = self.peers.iter().filter_map(Peer::next_deadline);
         let next = queued.into_iter().chain(deadlines).chain(peers).min();
         next.unwrap_or(Nanos::MAX).max(self.now)
@@ -473,7 +477,7 @@ impl World {
         } else {
             let ids: Vec<MemberId> = self
                 .nodes()
-                .filter(|(_, node)| node.next_deadline().is_some_and(|due| due <= at))
+                .filter(|(_, node)| self.wake_time(node).is_some_and(|due| due <= at))
                 .map(|(id, _)| id)
                 .collect();
             ids.into_iter().for_each(|id| self.run_node(id));
@@ -561,6 +565,11 @@ impl World {
             }
             (Side::Inside, Attachment::Host(number)) => {
                 let Some(target) = self.targets.get_mut(number) else { return };
+                if let Some(swarm) = &mut self.swarm
+                    && let Some(packet) = target.tcp_packet(bytes)
+                {
+                    return swarm.routed.push(Routed::ToHost(number, packet.to_vec()));
+                }
                 for answer in
                     [target.proxy_reply(bytes), target.receive(bytes)].into_iter().flatten()
                 {
@@ -606,6 +615,7 @@ impl World {
         self.check_shard(id, &outputs);
         self.send_all(id, outputs.messages);
         for number in outputs.writes {
+            self.note_activity();
             self.schedule(sync_us, Event::Synced { member: id, boots, number });
         }
         for (outbound, pair) in outputs.installed {

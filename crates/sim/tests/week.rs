@@ -6,7 +6,7 @@ use holdfast_sim::Mutation;
 use holdfast_sim::week::{Report, Week};
 
 fn run(seed: u64, hours: u64, mutation: Option<Mutation>) -> Report {
-    Week { seed, hours, mutation }.run(&mut |_| {}).unwrap()
+    Week { seed, hours, mutation, exact_timers: false }.run(None).unwrap()
 }
 
 fn assert_clean(seed: u64, hours: u64) {
@@ -15,6 +15,9 @@ fn assert_clean(seed: u64, hours: u64) {
     let excused = counts.iter().filter(|(kind, _)| kind.ends_with("Timer"));
     let excused: u64 = excused.map(|(_, count)| count).sum();
     assert!(counts["requests checked"] > (1_000 * hours).max(4 * excused), "{counts:?}");
+    for kind in ["connections to Web", "connections to App", "replies on lasting connections"] {
+        assert!(counts[kind] > 20 * hours, "{counts:?}");
+    }
 }
 
 fn assert_detected(mutation: Mutation, expected: &str) {
@@ -46,4 +49,24 @@ fn week_detects_a_rekey_that_ends_the_tunnel_of_a_busy_phone() {
 #[test]
 fn week_detects_a_new_nat_address_that_the_gateway_does_not_follow() {
     assert_detected(Mutation::NewAddressNotProbed, "no traffic");
+}
+
+#[test]
+fn week_detects_a_silent_target_that_stays_up() {
+    assert_detected(Mutation::SilentTargetStaysUp, "answers nobody, but is up");
+}
+
+#[test]
+fn week_detects_a_backup_tunnel_that_discards_the_main_sas() {
+    assert_detected(Mutation::BackupDiscardsMainSas, "plant: no traffic");
+}
+
+#[test]
+fn week_detects_nat_ports_that_a_backup_tunnel_does_not_share() {
+    assert_detected(Mutation::PortsBelongToTunnel, "plant: connection");
+}
+
+#[test]
+fn week_detects_refused_connections_that_take_all_nat_ports_of_a_site() {
+    assert_detected(Mutation::RefusedMappingsKeepPorts, ": handshake from");
 }

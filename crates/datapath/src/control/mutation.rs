@@ -20,6 +20,8 @@ pub enum Mutation {
     ForeignSpiKept,
     /// An injected bug: every shard answers ARP and neighbour discovery for the common address.
     CommonClaimed,
+    /// An injected bug: one host's refused connections can keep all NAT ports of its site.
+    RefusedMappingsKeepPorts,
 }
 
 /// Returns whether the injected bug `mutation` is enabled on this thread.

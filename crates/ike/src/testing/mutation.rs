@@ -34,6 +34,8 @@ pub enum Mutation {
     BusyPeerEndsTunnel,
     /// An injected fault: a peer's new address is not probed when an authentic packet comes from it.
     NewAddressNotProbed,
+    /// An injected fault: a silent main tunnel's SAs are discarded as soon as its backup answers.
+    BackupDiscardsMainSas,
     /// A Delete payload for an unknown protocol causes a panic. Only an authenticated peer can send
     /// one, so this shows that the fuzzer gets past authentication.
     PanicOnDelete,
@@ -62,6 +64,7 @@ pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
             | Mutation::DomainIgnored
             | Mutation::BusyPeerEndsTunnel
             | Mutation::NewAddressNotProbed
+            | Mutation::BackupDiscardsMainSas
             | Mutation::PanicOnDelete => {}
         }
         sa.window = crate::sa::window::Window::new(expected, next, response);

@@ -58,6 +58,8 @@ const FIXED_LINE: &[Event] =
     &[LoseLine, LosePackets, BreakBeforeMake, MakeBeforeBreak, Reboot, RekeyWhileBusy];
 const DYNAMIC_LINE: &[Event] =
     &[NewAddress, NewPort, LoseLine, LosePackets, BreakBeforeMake, MakeBeforeBreak, RekeyWhileBusy];
+const UNRELIABLE_LINE: &[Event] =
+    &[LoseLine, LoseLine, LoseLine, LosePackets, BreakBeforeMake, MakeBeforeBreak, Reboot];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -67,6 +69,10 @@ pub(super) enum Kind {
     Policy,
     Static,
     Bgp,
+    /// The main router of a policy-based branch, which the gateway cannot initiate to.
+    Main,
+    /// The second router of the previous peer's branch.
+    Backup,
 }
 
 #[derive(Debug)]
@@ -78,7 +84,7 @@ pub(super) struct Role {
 }
 
 /// The peers. A peer's position is the third byte of its outer address and of its network.
-pub(super) static CAST: [Role; 7] = [
+pub(super) static CAST: [Role; 9] = [
     Role { name: "office", kind: Kind::Policy, platform: Platform::StrongSwan, events: FIXED_LINE },
     Role { name: "shop", kind: Kind::Static, platform: Platform::StrongSwan, events: DYNAMIC_LINE },
     Role { name: "spoke", kind: Kind::Bgp, platform: Platform::StrongSwan, events: DYNAMIC_LINE },
@@ -101,6 +107,13 @@ pub(super) static CAST: [Role; 7] = [
         platform: Platform::StrongSwan,
         events: LAPTOP,
     },
+    Role {
+        name: "plant",
+        kind: Kind::Main,
+        platform: Platform::StrongSwan,
+        events: UNRELIABLE_LINE,
+    },
+    Role { name: "spare", kind: Kind::Backup, platform: Platform::StrongSwan, events: FIXED_LINE },
 ];
 
 /// The body of a Configuration payload that requests an IPv4 address (RFC 7296 section 3.15).
@@ -110,12 +123,24 @@ pub(super) fn secret_of(name: &str) -> String {
     format!("the long and simulated secret of {name}")
 }
 
-/// Returns the address of the host behind a branch.
-pub(super) const fn host_of(number: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, number, 1)
+/// Returns whether the gateway applies source NAT to this inner address.
+pub(super) fn is_translated(address: Ipv4Addr) -> bool {
+    match address.octets() {
+        [10, 77, number, _] => CAST.get(usize::from(number)).is_some_and(Role::has_source_nat),
+        _ => true,
+    }
 }
 
 impl Role {
+    /// Returns an address in the network behind the router at the position `number`.
+    pub(super) fn host(&self, number: u8, host: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 77, number - u8::from(self.kind == Kind::Backup), host)
+    }
+
+    pub(super) const fn has_source_nat(&self) -> bool {
+        !matches!(self.kind, Kind::Policy | Kind::Bgp)
+    }
+
     pub(super) const fn is_client(&self) -> bool {
         matches!(self.kind, Kind::Client(_))
     }

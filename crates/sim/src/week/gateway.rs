@@ -2,6 +2,8 @@
 
 use super::Week;
 use super::cast::secret_of;
+use super::farm::{Destination, TARGETS};
+use super::server::{NAMES, PORT};
 use crate::world::{Setup, Shell, traffic_of};
 use holdfast_cluster::SettingMap;
 use holdfast_config::Traffic;
@@ -63,24 +65,27 @@ pub(super) fn settings(edits: &BTreeSet<Edit>) -> Result<SettingMap, String> {
         name = 'people'
         auth = 'eap'
         pool = 'people'
+        source_nat = true
         local_ts = ['0.0.0.0/0']
         dpd_interval_s = 3600
         child_lifetime_s = {child_s}
         ike_lifetime_s = {ike_s}\n"
     );
     let branches = [
-        ("office", "remote_addresses = ['100.64.0.1']\nstart = 'now'"),
-        ("shop", "routing = 'static'"),
-        ("spoke", "routing = 'bgp'\nlink = '169.254.0.1/16'\nremote_asn = 'external'"),
+        ("office", 0, "remote_addresses = ['100.64.0.1']\nstart = 'now'"),
+        ("shop", 1, "routing = 'static'\nsource_nat = true"),
+        ("spoke", 2, "routing = 'bgp'\nlink = '169.254.0.1/16'\nremote_asn = 'external'"),
+        ("plant", 7, "source_nat = true"),
+        ("spare", 7, "source_nat = true\nmetric = 1"),
     ];
-    let new = edits.contains(&Edit::NewBranch).then_some(("new", ""));
-    for (number, (name, options)) in branches.into_iter().chain(new).enumerate() {
+    let new = edits.contains(&Edit::NewBranch).then_some(("new", 3, ""));
+    for (name, number, options) in branches.into_iter().chain(new) {
         text += &format!(
             "[[connection]]
             name = '{name}'
             remote_id = '{name}@example.org'
             psk = '{}'
-            local_ts = ['192.0.2.0/24'{more}]
+            local_ts = ['192.0.2.0/23'{more}]
             remote_ts = ['10.77.{number}.0/24']
             esp_proposals = ['{cipher}']
             dpd_interval_s = {dpd_s}
@@ -92,7 +97,37 @@ pub(super) fn settings(edits: &BTreeSet<Edit>) -> Result<SettingMap, String> {
     for user in ["alice", "carol"].into_iter().chain(bob) {
         text += &format!("[[user]]\nname = '{user}'\npassword = '{}'\n", secret_of(user));
     }
+    text += &services();
     Document::parse_proposed(&text, Path::new("/")).map_err(|problems| format!("{problems:?}"))
+}
+
+/// Returns the services and their targets. No health check would notice the targets' silent faults.
+fn services() -> String {
+    let mut text = String::new();
+    for (number, name) in NAMES.iter().enumerate().take(TARGETS) {
+        let is_nat = Destination::of_server(number) == Destination::App;
+        let delivery = if is_nat { "nat" } else { "clear" };
+        text += &format!(
+            "[[target]]
+            name = '{name}'
+            address = '192.0.2.{}'
+            delivery = '{delivery}'\n",
+            11 + number
+        );
+    }
+    for (name, destination) in [("web", Destination::Web), ("app", Destination::App)] {
+        text += &format!(
+            "[[service]]
+            name = '{name}'
+            addresses = ['{}']
+            protocols = ['tcp']
+            ports = [{PORT}]
+            targets = ['{name}1', '{name}2']
+            avoid_silent_targets = true\n",
+            destination.address()
+        );
+    }
+    text
 }
 
 fn parse(settings: &SettingMap) -> Result<Traffic, String> {
@@ -108,7 +143,8 @@ pub(super) fn setup(Week { seed, mutation, .. }: Week) -> Result<Setup, String> 
         mutation,
         witnesses: 1,
         peers: 0,
-        targets: 0,
+        targets: TARGETS as u8,
+        many_flows: true,
         phones: true,
         guardians: true,
         timing: Timing { tick_ms: 500, heartbeat_ticks: 1, election_ticks: 3, stagger_ticks: 1 },
@@ -132,6 +168,7 @@ impl Shell for Daemon {
         traffic.addresses.gateway = Some(crate::world::ROUTER);
         self.addresses.get_or_init(|| traffic.addresses.clone());
         (traffic.tunnel, traffic.bgp) = (parsed.tunnel, parsed.bgp);
+        (traffic.targets, traffic.services) = (parsed.targets, parsed.services);
         traffic.ike.credentials = parsed.credentials;
         traffic.ike.connections = parsed.connections;
         traffic.ike.users = parsed.users;

@@ -1,6 +1,6 @@
 //! The recent history of a simulated week, and its report.
 
-use super::Report;
+use super::{Report, Trace};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{Debug, Display};
@@ -15,7 +15,7 @@ const LINES_MAX: usize = 40;
 const VIOLATIONS_MAX: usize = 1_000;
 
 pub(super) struct Journal<'a> {
-    trace: &'a mut dyn FnMut(&str),
+    trace: Option<Trace<'a>>,
     recent: BTreeMap<&'static str, VecDeque<(Nanos, String)>>,
     pub(super) report: Report,
 }
@@ -26,13 +26,20 @@ fn line(at: Nanos, subject: &str, text: impl Display) -> String {
 }
 
 impl<'a> Journal<'a> {
-    pub(super) fn new(trace: &'a mut dyn FnMut(&str)) -> Self {
+    pub(super) fn new(trace: Option<Trace<'a>>) -> Self {
         Self { trace, recent: BTreeMap::new(), report: Report::default() }
     }
 
+    /// Writes a line only to the trace, because such lines would crowd out the recent history.
+    pub(super) fn trace(&mut self, at: Nanos, subject: &'static str, text: impl Display) {
+        if let Some(trace) = &mut self.trace {
+            trace(&line(at, subject, text));
+        }
+    }
+
     pub(super) fn note(&mut self, at: Nanos, subject: &'static str, text: impl Display) {
+        self.trace(at, subject, &text);
         let (line, recent) = (line(at, subject, text), self.recent.entry(subject).or_default());
-        (self.trace)(&line);
         if recent.len() == LINES_MAX {
             recent.pop_front();
         }

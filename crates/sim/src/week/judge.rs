@@ -21,6 +21,26 @@ const BGP_NOTICE_S: u64 = 10;
 /// The time after an outage in which a BGP daemon notices that, stays idle, and connects again.
 const BGP_RECOVERY_S: u64 = BGP_NOTICE_S + 30 + 2;
 
+/// The longest pause between a peer's retransmissions.
+const RETRANSMISSION_S_MAX: u64 = 43;
+
+/// The time in which the manual lets DPD find a main tunnel silent.
+const DETECTION_S: u64 = 45;
+
+/// The time for which the manual keeps the NAT ports of a peer without a session, less clock drift.
+const PORTS_KEPT_S: u64 = 119;
+
+/// The latest times at which a peer's own situation could harm its connections.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Absence {
+    /// Packets could be lost.
+    pub(super) troubled_at: Nanos,
+    /// One side had given up the session, and with it the claim to a pool address.
+    pub(super) released_at: Nanos,
+    /// The gateway did not have to keep the NAT ports.
+    pub(super) away_at: Nanos,
+}
+
 /// The reason why a peer need not have traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Excuse {
@@ -34,12 +54,15 @@ pub(super) enum Excuse {
     LivenessTimer,
     /// An outage of the line may have ended the BGP session.
     BgpTimer,
+    /// The gateway may still send a backup's replies through the main tunnel.
+    DetectionTimer,
 }
 
 /// The peer's own view of its tunnel.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct View {
     pub(super) is_reachable: bool,
+    pub(super) is_lossy: bool,
     pub(super) is_allowed: bool,
     pub(super) has_tunnel: bool,
     pub(super) login_began: Nanos,
@@ -62,6 +85,13 @@ pub(super) struct Judge {
     /// Whether the peer has had no reply at its present address.
     has_moved: bool,
     waiting_since: Nanos,
+    /// The time until which a backup waits for the gateway to give up the main tunnel.
+    detected_at: Nanos,
+    /// The time until which the gateway must keep the latest session.
+    held_until: Nanos,
+    /// The time by which the peer asks again for an IKE_AUTH response that it has missed.
+    login_repeated_at: Nanos,
+    absence: Absence,
 }
 
 impl Judge {
@@ -72,6 +102,29 @@ impl Judge {
     /// Notes that IKE messages may be lost until `end`.
     pub(super) fn disturb(&mut self, end: Nanos) {
         self.disturbed_at = self.disturbed_at.max(end);
+    }
+
+    /// Notes that the main line beside this backup has failed.
+    pub(super) fn await_detection(&mut self, now: Nanos) {
+        self.detected_at = now.plus_secs(DETECTION_S);
+        self.absence.troubled_at = now;
+    }
+
+    /// Notes that the owner changes until `end`. The new owner starts its DPD timers again.
+    pub(super) fn note_failover(&mut self, now: Nanos, end: Nanos) {
+        self.disturb(end);
+        if now < self.detected_at.plus_ms(LIMIT_MS) {
+            self.detected_at = end.plus_secs(DETECTION_S);
+        }
+    }
+
+    /// Notes that the gateway need not keep the session, because one side deletes it.
+    pub(super) fn release(&mut self, now: Nanos) {
+        self.held_until = self.held_until.min(now);
+    }
+
+    pub(super) const fn absence(&self) -> Absence {
+        self.absence
     }
 
     /// Notes that the peer has a new NAT mapping, so that it misses the answers to earlier requests.
@@ -88,8 +141,15 @@ impl Judge {
         }
     }
 
+    /// Notes whether an IKE_AUTH response has reached the peer. The gateway sends with the new SA
+    /// either way, and may repeat the response only when the peer asks (RFC 7296 section 2.1).
+    pub(super) fn note_login_response(&mut self, now: Nanos, is_lost: bool) {
+        self.login_repeated_at = if is_lost { now.plus_secs(RETRANSMISSION_S_MAX) } else { now };
+    }
+
     /// Notes that the operator ends the session.
-    pub(super) const fn allow_end(&mut self, now: Nanos) {
+    pub(super) fn allow_end(&mut self, now: Nanos) {
+        self.release(now);
         self.ended_at = Some(now);
     }
 
@@ -124,6 +184,7 @@ impl Judge {
         let outage = match view {
             View { is_reachable: false, .. } => Some(Excuse::Unreachable),
             View { is_allowed: false, .. } => Some(Excuse::NotAllowed),
+            _ if now < self.login_repeated_at => Some(Excuse::LoginTimer),
             View { has_tunnel: true, .. } => self.ended_at.map(|_| Excuse::LivenessTimer),
             _ => (view.login_began <= self.disturbed_at).then_some(Excuse::LoginTimer),
         };
@@ -135,8 +196,29 @@ impl Judge {
             now < at.plus_secs(if has_route { BGP_NOTICE_S } else { BGP_RECOVERY_S })
         });
         let excuse = outage.or(awaits_bgp.then_some(Excuse::BgpTimer));
+        let excuse = excuse.or((now < self.detected_at).then_some(Excuse::DetectionTimer));
         if std::mem::replace(&mut self.excuse, excuse).is_some() {
+            self.absence.troubled_at = now;
             self.waiting_since = now;
+        }
+        self.follow_absence(now, view);
+    }
+
+    fn follow_absence(&mut self, now: Nanos, view: View) {
+        let is_disturbed = view.is_lossy || self.has_moved;
+        if is_disturbed || self.excuse.is_some() || !view.has_tunnel {
+            self.absence.troubled_at = now;
+        }
+        self.absence.troubled_at = self.absence.troubled_at.max(self.disturbed_at);
+
+        if now >= self.held_until || !view.has_tunnel {
+            self.absence.released_at = now;
+        }
+        if now > self.held_until.plus_secs(PORTS_KEPT_S) {
+            self.absence.away_at = now;
+        }
+        if view.has_tunnel && self.ended_at.is_none() {
+            self.held_until = self.reached_at.plus_secs(self.retention_s);
         }
     }
 

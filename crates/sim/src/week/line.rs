@@ -6,6 +6,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::net::Ipv4Addr;
 
+const IKE_AUTH: u8 = 35;
+const RESPONSE_FLAG: u8 = 0x20;
+
 /// A UDP datagram, with the peer's end as the gateway sees it.
 #[derive(Debug)]
 pub(super) struct Packet {
@@ -24,6 +27,12 @@ impl Packet {
         }
     }
 
+    pub(super) fn is_login_response(&self) -> bool {
+        let udp::NatTraversal::Ike(message) = self.content() else { return false };
+        let Some(&[.., exchange, flags]) = message.first_chunk::<20>() else { return false };
+        self.is_for_peer && exchange == IKE_AUTH && flags & RESPONSE_FLAG != 0
+    }
+
     pub(super) fn to_gateway(&self) -> Vec<u8> {
         frame::udp_packet(self.address, self.port, COMMON, self.gateway_port, &self.payload)
     }
@@ -39,12 +48,12 @@ impl fmt::Display for Packet {
         };
         let exchange = match exchange {
             34 => "IKE_SA_INIT",
-            35 => "IKE_AUTH",
+            IKE_AUTH => "IKE_AUTH",
             36 => "CREATE_CHILD_SA",
             37 => "INFORMATIONAL",
             _ => "key exchange",
         };
-        let kind = if flags & 0x20 == 0 { "request" } else { "response" };
+        let kind = if flags & RESPONSE_FLAG == 0 { "request" } else { "response" };
         let id = u32::from_be_bytes([a, b, c, d]);
         write!(f, " {x:02x}{y:02x} {exchange} {kind} {id}, {} bytes", message.len())
     }

@@ -63,6 +63,8 @@ pub(super) struct Operator {
     edits: BTreeSet<Edit>,
     sequel: Option<Sequel>,
     due: Nanos,
+    /// Whether an owner has failed since the caller last looked.
+    pub(super) has_crashed_owner: bool,
 }
 
 fn selection_of(remote: &Remote) -> ChangeSas {
@@ -76,7 +78,14 @@ fn selection_of(remote: &Remote) -> ChangeSas {
 impl Operator {
     pub(super) fn new(now: Nanos, seed: u64) -> Self {
         let (random, deck) = (Prng::new(seed), Deck::new(ACTIONS));
-        Self { random, deck, edits: BTreeSet::new(), sequel: None, due: now.plus_secs(60) }
+        Self {
+            random,
+            deck,
+            edits: BTreeSet::new(),
+            sequel: None,
+            due: now.plus_secs(60),
+            has_crashed_owner: false,
+        }
     }
 
     pub(super) const fn deadline(&self) -> Nanos {
@@ -110,6 +119,7 @@ impl Operator {
         }
         self.due = now.plus_ms(about_ms(&mut self.random, &[30, 120, 900]));
         world.take_inside_packets();
+        world.keep_timers_exact(now.plus_secs(CHANGE_S));
         self.sequel.iter().for_each(|it| journal.note(now, CLUSTER, format_args!("{it:?}")));
         match (self.sequel.take(), world.owner()) {
             (Some(Sequel::Heal), _) => world.heal(),
@@ -159,7 +169,8 @@ impl Operator {
         | Action::SwitchOffOwner
         | Action::IsolateOwner = action
         {
-            remotes.iter_mut().for_each(|it| it.judge.disturb(now.plus_ms(FAILOVER_MS)));
+            remotes.iter_mut().for_each(|it| it.judge.note_failover(now, now.plus_ms(FAILOVER_MS)));
+            self.has_crashed_owner = !matches!(action, Action::Switchover);
         }
         match action {
             Action::Toggle(edit) => {

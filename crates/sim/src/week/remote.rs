@@ -1,6 +1,6 @@
 //! One peer of a simulated week: its device, its ESP, its user's traffic and its events.
 
-use super::cast::{Event, Kind, Role, host_of};
+use super::cast::{Event, Kind, Role};
 use super::journal::Journal;
 use super::judge::{Judge, LIMIT_MS, View};
 use super::line::{Line, Packet};
@@ -11,7 +11,7 @@ use holdfast_ike::Datagram;
 use holdfast_ike::testing::Device;
 use holdfast_ipsec::{InboundSa, OutboundSa, SequenceRange, Spi};
 use holdfast_packet::testing::Prng;
-use holdfast_packet::udp::{NatTraversal, PORT_NAT_TRAVERSAL};
+use holdfast_packet::udp::{self, NatTraversal, PORT_NAT_TRAVERSAL};
 use holdfast_packet::{HeapBuf, Nanos, PacketBuf, frame, ipv4};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -62,6 +62,10 @@ pub(super) struct Remote {
     active_until: Nanos,
     has_reported_wait: bool,
     single_at: Nanos,
+    /// Whether the user's traffic takes this peer, which for a backup is the exception.
+    is_needed: bool,
+    /// The decrypted packets for the hosts behind the peer.
+    pub(super) received: Vec<Vec<u8>>,
 }
 
 impl Remote {
@@ -81,7 +85,7 @@ impl Remote {
             device: Device::new(role.platform, role.client_config(number, gateway), random.seed()),
             device_due: now,
             pairs: BTreeMap::new(),
-            spoke: (role.kind == Kind::Bgp).then(|| Spoke::new(now, host_of(number), seed)),
+            spoke: (role.kind == Kind::Bgp).then(|| Spoke::new(now, role.host(number, 1), seed)),
             line: Line::new(number, random.between(5, 60)),
             judge: Judge::new(now, retention_s),
             condition: Condition::Good,
@@ -92,6 +96,8 @@ impl Remote {
             active_until: now,
             has_reported_wait: false,
             single_at: now,
+            is_needed: role.kind != Kind::Backup,
+            received: Vec::new(),
             random,
         };
         remote.use_tunnel(now);
@@ -100,11 +106,44 @@ impl Remote {
 
     /// Makes the user send for a while.
     pub(super) fn use_tunnel(&mut self, now: Nanos) {
-        self.active_until = now.plus_ms(about_ms(&mut self.random, &[10, 10, 60, 120]));
-        if self.request_at == Nanos::MAX {
+        let end = now.plus_ms(about_ms(&mut self.random, &[10, 10, 60, 120]));
+        self.use_tunnel_until(now, end);
+    }
+
+    pub(super) fn use_tunnel_until(&mut self, now: Nanos, end: Nanos) {
+        self.active_until = self.active_until.max(end);
+        if self.is_needed && !self.is_in_use() {
             self.request_at = now;
             self.judge.restart(now);
         }
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        self.request_at != Nanos::MAX
+    }
+
+    pub(super) fn is_cut(&self) -> bool {
+        self.condition == Condition::Cut
+    }
+
+    pub(super) fn is_asleep(&self) -> bool {
+        self.condition == Condition::Asleep
+    }
+
+    /// Moves the branch's traffic to this backup, or away from it.
+    pub(super) fn set_needed(&mut self, now: Nanos, is_needed: bool) {
+        let was_needed = std::mem::replace(&mut self.is_needed, is_needed);
+        if !is_needed {
+            self.request_at = Nanos::MAX;
+        } else if !was_needed {
+            self.judge.await_detection(now);
+            self.use_tunnel(now);
+        }
+    }
+
+    /// Returns the address of a second host in a branch.
+    pub(super) fn other_host(&self) -> Ipv4Addr {
+        self.role.host(self.number, 2)
     }
 
     /// Notes that the peer's account is removed or restored. Its user does not try in between.
@@ -156,6 +195,7 @@ impl Remote {
     fn view(&self) -> View {
         View {
             is_reachable: matches!(self.condition, Condition::Good | Condition::Lossy),
+            is_lossy: self.condition == Condition::Lossy,
             is_allowed: self.device.is_enabled,
             has_tunnel: self.device.tunnels().next().is_some(),
             login_began: self.device.login_began,
@@ -193,7 +233,10 @@ impl Remote {
             Event::LoseLine => suffer(Condition::Cut, &[4, 30, 120, 600]),
             Event::LosePackets => suffer(Condition::Lossy, &[20, 120]),
             Event::Roam | Event::RekeyWhileRoaming => self.device.roam(),
-            Event::BreakBeforeMake => self.device.reauthenticate(now, false),
+            Event::BreakBeforeMake => {
+                self.judge.release(now);
+                self.device.reauthenticate(now, false);
+            }
             Event::MakeBeforeBreak => self.device.reauthenticate(now, true),
             Event::Reboot => self.device.reboot(),
             Event::RekeyWhileBusy => self.device.check_liveness(),
@@ -223,6 +266,9 @@ impl Remote {
             if is_lost {
                 self.judge.note_lost_message(now);
             }
+            if packet.is_login_response() {
+                self.judge.note_login_response(now, is_lost || own_port.is_none());
+            }
         }
         match (packet.content(), own_port) {
             _ if is_lost => {}
@@ -235,7 +281,7 @@ impl Remote {
                 self.device.handle_datagram(now, &datagram);
                 self.run_device(now, journal);
             }
-            (NatTraversal::Esp(esp), Some(_)) => _ = self.open(now, esp, journal),
+            (NatTraversal::Esp(esp), Some(_)) => _ = self.open(now, esp),
             _ => {}
         }
     }
@@ -304,11 +350,11 @@ impl Remote {
         let child = self.device.children().find(|it| it.inbound_spi == sending)?;
         match child.selectors.local.first()?.addresses.first() {
             IpAddr::V4(leased) if self.role.is_client() => Some(leased),
-            _ => Some(host_of(self.number)),
+            _ => Some(self.role.host(self.number, 1)),
         }
     }
 
-    fn seal(&mut self, now: Nanos, inner: &[u8]) {
+    pub(super) fn seal(&mut self, now: Nanos, inner: &[u8]) {
         let mut buf = HeapBuf::from_frame(inner);
         if let Ok(ip) = ipv4::View::parse(inner)
             && let Some(spi) = self.device.sending(ip.destination().into())
@@ -319,23 +365,45 @@ impl Remote {
         }
     }
 
-    fn open(&mut self, now: Nanos, esp: &[u8], journal: &mut Journal<'_>) -> Option<()> {
+    fn open(&mut self, now: Nanos, esp: &[u8]) -> Option<()> {
         let spi = Spi::new(u32::from_be_bytes(*esp.first_chunk()?)).ok()?;
         let mut bytes = esp.to_vec();
         let place = self.pairs.get_mut(&spi)?.0.open_either(&mut bytes).ok()?.0;
         let inner = ipv4::View::parse(bytes.get(place)?).ok()?;
         self.device.note_esp(now);
         self.judge.note_contact(now);
-        if inner.protocol() == ipv4::PROTOCOL_TCP {
+        if inner.destination().is_link_local() {
             self.spoke.as_mut()?.receive(now, inner.bytes());
-        } else if inner.source() == HOST && inner.protocol() == ipv4::PROTOCOL_UDP {
-            self.judge.note_reply(now);
-            if std::mem::take(&mut self.has_reported_wait) {
-                journal.note(now, self.role.name, "has traffic again");
-            }
-            let is_active = now < self.active_until;
-            self.request_at = if is_active { now.plus_ms(REQUEST_MS) } else { Nanos::MAX };
+        } else {
+            self.received.push(inner.bytes().to_vec());
         }
         Some(())
     }
+
+    /// Returns whether a packet that has reached the site answers one of this peer's requests.
+    pub(super) fn take_reply(
+        &mut self,
+        now: Nanos,
+        packet: &[u8],
+        journal: &mut Journal<'_>,
+    ) -> bool {
+        if requester(packet) != Some(self.number) {
+            return false;
+        }
+
+        self.judge.note_reply(now);
+        if std::mem::take(&mut self.has_reported_wait) {
+            journal.note(now, self.role.name, "has traffic again");
+        }
+        let is_active = now < self.active_until;
+        self.request_at = if is_active { now.plus_ms(REQUEST_MS) } else { Nanos::MAX };
+        true
+    }
+}
+
+/// Returns the position of the peer whose request a packet answers.
+fn requester(packet: &[u8]) -> Option<u8> {
+    let ip = ipv4::View::parse(packet).ok()?;
+    let is_reply = ip.source() == HOST && ip.protocol() == ipv4::PROTOCOL_UDP;
+    udp::View::parse(ip.payload()).ok().filter(|_| is_reply)?.payload().first().copied()
 }

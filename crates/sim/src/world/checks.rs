@@ -264,8 +264,8 @@ pub struct Checks {
     latest_requests: Option<HashMap<(MemberId, Ipv4Addr), u64>>,
     violations: Vec<Violation>,
     synchronisation: bool,
-    /// Whether all requests must come from an address on the inside network.
-    source_nat: bool,
+    /// The test for clients whose requests must come from an address on the inside network.
+    source_nat: Option<fn(Ipv4Addr) -> bool>,
 }
 
 impl Checks {
@@ -278,8 +278,8 @@ impl Checks {
         self.mappings.push(map);
     }
 
-    pub(crate) const fn expect_source_nat(&mut self) {
-        self.source_nat = true;
+    pub(crate) const fn expect_source_nat(&mut self, is_translated: fn(Ipv4Addr) -> bool) {
+        self.source_nat = Some(is_translated);
     }
 
     /// Exempts INFORMATIONAL requests with Message ID zero from the retransmission check. They may
@@ -536,7 +536,7 @@ impl Checks {
     fn inside(&mut self, at: Nanos, member: MemberId, sent: Sent) {
         let Kind::Request { client, request } = sent.kind else { return };
         let mut mapped = self.mappings.iter().filter_map(|map| map.to_mapped(client.into()));
-        let is_expected = if self.source_nat {
+        let is_expected = if self.source_nat.is_some_and(|is_translated| is_translated(client)) {
             sent.source.octets()[..3] == super::INSIDE.octets()[..3]
         } else {
             sent.source == client || mapped.any(|mapped| mapped == sent.source)

@@ -111,6 +111,13 @@ impl Target {
         asked.then(|| packet.reply(proxy).frame(packet.source_mac).to_vec())
     }
 
+    /// Returns the IP packet of a frame that brings a TCP segment to this host.
+    pub(crate) fn tcp_packet<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+        let link = ethernet::View::parse(bytes).ok().filter(|it| it.destination() == self.mac)?;
+        let ip = ipv4::View::parse(link.payload()).ok()?;
+        (ip.protocol() == ipv4::PROTOCOL_TCP).then(|| ip.bytes())
+    }
+
     /// Processes a frame at the simulated target and returns its reply, if any.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let view = ethernet::View::parse(bytes).ok()?;

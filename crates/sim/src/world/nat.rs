@@ -41,6 +41,11 @@ fn request_in(frame: &[u8]) -> Option<(SocketAddrV4, SocketAddrV4)> {
 }
 
 impl World {
+    /// Tells the checks that these clients, and no others, are translated to an inside address.
+    pub(crate) fn expect_translated(&mut self, is_translated: fn(Ipv4Addr) -> bool) {
+        self.checks.expect_source_nat(is_translated);
+    }
+
     /// Checks a frame that a member has sent on the inside network.
     pub(super) fn check_nat(&mut self, member: MemberId, frame: &[u8]) {
         let at = self.now;

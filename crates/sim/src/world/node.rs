@@ -90,7 +90,7 @@ pub(crate) struct SentMessage {
 
 /// A simulated machine that runs one member and its workers.
 pub struct Node {
-    clock: Clock,
+    pub(super) clock: Clock,
     run_state: RunState,
     boots: u64,
     config: MemberConfig,
@@ -181,7 +181,8 @@ impl Node {
         let limits = WorkerLimits {
             sas: LIMITS.sas + children + crowd,
             // A flow that is evicted from its table may move.
-            flows: LIMITS.flows * if setup.services { 8 } else { 1 } + 4 * crowd,
+            flows: LIMITS.flows * if setup.services || setup.many_flows { 8 } else { 1 }
+                + 4 * crowd,
             held: setup.held_packets / usize::from(setup.frame_packets),
         };
         let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;

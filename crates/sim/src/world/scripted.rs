@@ -61,9 +61,15 @@ impl World {
 
     /// Sends an IP packet from the inside network to the cluster's inside address.
     pub fn send_from_inside(&mut self, packet: &[u8]) {
-        if let Some((cluster, own)) = self.targets.first().and_then(Target::link) {
+        self.send_from_host(0, packet);
+    }
+
+    /// Sends an IP packet from one of the inside hosts to the cluster's inside address.
+    pub(crate) fn send_from_host(&mut self, number: usize, packet: &[u8]) {
+        self.note_activity();
+        if let Some((cluster, own)) = self.targets.get(number).and_then(Target::link) {
             let frame = frame::ethernet_frame(cluster, own, packet);
-            self.forward(Side::Inside, Attachment::Host(0), frame);
+            self.forward(Side::Inside, Attachment::Host(number), frame);
         }
     }
 
@@ -80,8 +86,8 @@ impl World {
         })
     }
 
-    /// Takes the IP packets that members have sent on the inside network. They are recorded only if
-    /// the setup has a [`Shell`].
+    /// Takes the IP packets that members have sent on the inside network. Without a [`Shell`], only
+    /// the TCP segments for the first target are recorded.
     pub fn take_inside_packets(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.inside_packets)
     }
@@ -97,7 +103,8 @@ impl World {
     }
 
     pub(super) fn capture(&mut self, side: Side, frame: &[u8]) {
-        if self.setup.shell.is_some()
+        let is_scripted = || self.targets.first().is_some_and(|it| it.tcp_packet(frame).is_some());
+        if (self.setup.shell.is_some() || is_scripted())
             && side == Side::Inside
             && let Ok(view) = ethernet::View::parse(frame)
             && view.ether_type() != ethernet::TYPE_ARP

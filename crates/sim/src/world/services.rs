@@ -4,7 +4,8 @@
 //!   service.NAME        a UDP port and the targets, "7 t1 t2*3 t3?", where "*3" is a weight and "?"
 //!                       marks a backup target. A target port is written as "7>8", and an address
 //!                       other than the first service address as a further word. "by-peer" and
-//!                       "by-identity" set the affinity.
+//!                       "by-identity" set the affinity, "tcp" the protocol, and "reset" sets
+//!                       `reset_on_failure` and "avoiding" `avoid_silent_targets`. "fail-closed" sets `fail_open = false`.
 //!   addresses.service   the default service's addresses after the first
 //! ```
 
@@ -115,15 +116,22 @@ fn service(
         "by-identity" => Some(Affinity::Identity),
         _ => None,
     });
+    let has_word = |wanted| words.split(' ').any(|word| word == wanted);
     Some(ServiceConfig {
         id,
         name: name.to_owned(),
         addresses: address.map_or_else(|| first.collect(), |address| vec![address]),
-        protocols: vec![ipv4::PROTOCOL_UDP],
+        protocols: vec![if has_word("tcp") { ipv4::PROTOCOL_TCP } else { ipv4::PROTOCOL_UDP }],
         ports: vec![(port, port)],
         target_port: target_port.parse().ok(),
         backends: words.split(' ').filter_map(backend).collect(),
-        check: Some(Check::Tcp { port }),
+        check: Some(Check::Tcp { port }.into()),
         affinity: affinity.unwrap_or(shared.tunnel.spread),
+        policy: holdfast_member::ServicePolicy {
+            reset_on_failure: has_word("reset"),
+            avoid_silent_targets: has_word("avoiding"),
+            fail_open: has_word("fail-closed").then_some(false),
+            ..Default::default()
+        },
     })
 }

@@ -166,6 +166,8 @@ pub struct Setup {
     /// Whether the clients send to several ports, the groups `admins` and `staff` have connections of
     /// their own, and each forwarded packet is checked against the services and the access rules.
     pub services: bool,
+    /// Whether the workers' flow tables are as large as they are with `services`.
+    pub many_flows: bool,
     /// If set, each peer has its own connection with this start mode. With `None`, only the peers
     /// initiate.
     pub start: Option<Start>,
@@ -254,6 +256,7 @@ impl Default for Setup {
             shard: None,
             shared_settings: false,
             services: false,
+            many_flows: false,
             start: None,
             subnets: 0,
             logins: Vec::new(),
@@ -282,12 +285,18 @@ pub(super) fn inject_mutation(setup: &Setup) {
         Some(Mutation::DomainIgnored) => Some(holdfast_ike::Mutation::DomainIgnored),
         Some(Mutation::BusyPeerEndsTunnel) => Some(holdfast_ike::Mutation::BusyPeerEndsTunnel),
         Some(Mutation::NewAddressNotProbed) => Some(holdfast_ike::Mutation::NewAddressNotProbed),
+        Some(Mutation::BackupDiscardsMainSas) => {
+            Some(holdfast_ike::Mutation::BackupDiscardsMainSas)
+        }
         _ => None,
     });
     set_mutation(setup.mutation, setup.small_numbers);
     holdfast_datapath::set_mutation(match setup.mutation {
         Some(Mutation::LeaseUnheeded) => Some(holdfast_datapath::Mutation::LeaseUnheeded),
         Some(Mutation::SealSkipped) => Some(holdfast_datapath::Mutation::SealSkipped),
+        Some(Mutation::RefusedMappingsKeepPorts) => {
+            Some(holdfast_datapath::Mutation::RefusedMappingsKeepPorts)
+        }
         Some(Mutation::OwnershipNeedsTunnel) => {
             Some(holdfast_datapath::Mutation::OwnershipNeedsTunnel)
         }

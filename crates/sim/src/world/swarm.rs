@@ -22,6 +22,14 @@ const LOGIN_PAUSE_US: u64 = 200;
 /// The time in which the last peer must have connected.
 const TIMEOUT_MS: u64 = 10_000;
 
+/// An IP packet for a machine that the caller runs itself.
+#[derive(Debug)]
+pub(crate) enum Routed {
+    ToPeer(Vec<u8>),
+    /// A TCP segment for the inside host with this number.
+    ToHost(usize, Vec<u8>),
+}
+
 #[derive(Debug)]
 pub(super) struct Swarm {
     /// The router's own address, which takes part in ARP as a peer does.
@@ -30,8 +38,8 @@ pub(super) struct Swarm {
     /// The deadline for which each peer's latest timer event was scheduled.
     timers: Vec<Option<Nanos>>,
     round_trip_us: u64,
-    /// The IP packets for peers that the caller runs itself, if the router has no peers of its own.
-    routed: Vec<Vec<u8>>,
+    /// The packets that the caller has yet to take.
+    pub(super) routed: Vec<Routed>,
 }
 
 impl World {
@@ -92,8 +100,8 @@ impl World {
         self.outside.attach(ROUTER_PORT);
     }
 
-    /// Runs until `end`, or until the router has IP packets for the caller's peers.
-    pub(crate) fn run_until_routed(&mut self, end: Nanos) -> Vec<Vec<u8>> {
+    /// Runs until `end`, or until there are packets for the caller's peers or servers.
+    pub(crate) fn run_until_routed(&mut self, end: Nanos) -> Vec<Routed> {
         loop {
             if let Some(swarm) = self.swarm.as_mut().filter(|it| !it.routed.is_empty()) {
                 return std::mem::take(&mut swarm.routed);
@@ -109,6 +117,7 @@ impl World {
 
     /// Sends an IP packet from the router to the member that last announced the common address.
     pub(crate) fn route_to_cluster(&mut self, packet: &[u8]) {
+        self.note_activity();
         if let Some(owner) = self.swarm.as_ref().and_then(|it| it.router.common_mac()) {
             self.forward(
                 Side::Outside,
@@ -130,7 +139,7 @@ impl World {
             }
         } else if let Ok(packet) = ipv4::View::parse(link.payload()) {
             if swarm.peers.is_empty() {
-                return swarm.routed.push(packet.bytes().to_vec());
+                return swarm.routed.push(Routed::ToPeer(packet.bytes().to_vec()));
             }
             let number = packet.destination().to_bits().wrapping_sub(FIRST_PEER) as usize;
             let delay_us = swarm.round_trip_us;

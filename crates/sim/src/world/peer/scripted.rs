@@ -62,6 +62,11 @@ impl Peer {
         Some(&self.pairs.get(&self.sending?)?.parameters.selectors)
     }
 
+    /// Makes any peer keep its inner packets for [`Self::take_packets`].
+    pub fn record_packets(&mut self) {
+        self.observations = Some(Observations::default());
+    }
+
     /// Takes the inner packets that a scripted peer has decrypted, including those outside its
     /// selectors. Each is followed by its ESP trailer.
     pub fn take_packets(&mut self) -> Vec<Vec<u8>> {

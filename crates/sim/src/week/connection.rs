@@ -1,0 +1,124 @@
+//! A user's TCP connection, and the causes for which it may end.
+
+use super::farm::{Destination, Farm};
+use super::judge::{Absence, LIMIT_MS};
+use super::server::{NAMES, number_of};
+use super::tcp::{Abort, Socket};
+use holdfast_packet::Nanos;
+use std::fmt;
+
+/// The idle time that the manual allows a connection, less the drift of the members' clocks.
+const IDLE_S: u64 = 7_420;
+
+/// The age from which the manual lets a translated connection survive a crash.
+const REPLICATED_MS: u64 = 100;
+
+/// The longest time for which a segment is on its way to the peer.
+const DELAY_MS_MAX: u64 = 65;
+
+/// The way in which a connection has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    Aborted(Abort),
+    /// An ICMP error has answered the SYN.
+    Rejected,
+    /// A retransmission got no answer, although the path had been clear for some time.
+    Stalled,
+}
+
+/// The reason why a connection may fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    OwnTargetFailed,
+    /// The peer had no session for longer than the gateway keeps its NAT ports.
+    PeerAway,
+    /// The peer was away for longer than one of the two hosts retransmits.
+    HostGaveUp,
+    IdleTooLong,
+    OpenedDuringCrash,
+}
+
+/// The server's answer to the SYN.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Handshake {
+    pub(super) at: Nanos,
+    pub(super) first_seq: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) socket: Socket,
+    pub(super) destination: Destination,
+    pub(super) is_translated: bool,
+    /// Whether the connection stays open, instead of ending after one request.
+    pub(super) is_lasting: bool,
+    pub(super) handshake: Option<Handshake>,
+    pub(super) was_opened_during_crash: bool,
+}
+
+impl Connection {
+    /// Returns whether the latest retransmission should have been answered by now.
+    pub(super) fn is_stalled(&self, now: Nanos, absence: Absence) -> bool {
+        self.socket.in_flight.is_some_and(|sent| {
+            let clear_since = sent.began.max(absence.troubled_at);
+            sent.due <= now && sent.sent_at > clear_since.plus_ms(LIMIT_MS)
+        })
+    }
+
+    /// Notes that an owner has failed at the time `crash`.
+    pub(super) fn note_crash(&mut self, crash: Nanos) {
+        self.was_opened_during_crash |= self.handshake.is_some_and(|Handshake { at, .. }| {
+            (at.minus_ms(DELAY_MS_MAX)..at.plus_ms(REPLICATED_MS)).contains(&crash)
+        });
+    }
+
+    /// Returns the cause of a failure. Only what has happened since the connection last worked counts.
+    pub(super) fn cause(
+        &self,
+        now: Nanos,
+        failure: Failure,
+        absence: Absence,
+        farm: &Farm,
+    ) -> Option<Cause> {
+        let since = self.socket.confirmed_at;
+        let is_own = |number: usize| match self.handshake {
+            Some(handshake) => number == number_of(handshake.first_seq),
+            None => Destination::of_server(number) == self.destination,
+        };
+        // The gateway needs a moment to notice that a target is back.
+        let has_failed =
+            |number: usize| farm.servers[number].has_failed_since(since.minus_ms(LIMIT_MS));
+        let has_server_given_up = self.handshake.is_some_and(|Handshake { first_seq, .. }| {
+            farm.servers[number_of(first_seq)].timed_out.contains(&first_seq)
+        });
+        let has_timed_out = has_server_given_up || failure == Failure::Aborted(Abort::Timeout);
+
+        if (0..NAMES.len()).any(|number| is_own(number) && has_failed(number)) {
+            Some(Cause::OwnTargetFailed)
+        } else if self.is_translated && absence.away_at >= since {
+            Some(Cause::PeerAway)
+        } else if has_timed_out && absence.troubled_at >= since {
+            Some(Cause::HostGaveUp)
+        } else if now > since.plus_secs(IDLE_S) {
+            Some(Cause::IdleTooLong)
+        } else {
+            (self.is_translated && self.was_opened_during_crash).then_some(Cause::OpenedDuringCrash)
+        }
+    }
+}
+
+impl fmt::Display for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let local = self.socket.local;
+        match self.handshake {
+            Some(Handshake { first_seq, .. }) => {
+                write!(
+                    f,
+                    "connection {first_seq:08x} from {local} to {}",
+                    NAMES[number_of(first_seq)]
+                )
+            }
+            None => write!(f, "handshake from {local} to {:?}", self.destination),
+        }
+    }
+}
