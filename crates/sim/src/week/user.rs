@@ -27,6 +27,11 @@ const PORTS: (u64, u64) = (40_000, 40_999);
 /// The time for which a user opens a connection every second after an incident.
 const RUSH_S: u64 = 60;
 
+/// The longest times before the first and the next run of a retrying application. A run takes as
+/// many steps as half an hour without one.
+const FIRST_RETRIES_S: u64 = 2 * 3_600;
+const NEXT_RETRIES_S: u64 = 48 * 3_600;
+
 /// The time in which the NAT mappings of refused connections have expired.
 const EXPIRY_S: u64 = 250;
 
@@ -56,7 +61,7 @@ impl User {
     pub(super) fn new(now: Nanos, main: &Remote, seed: u64) -> Self {
         let mut random = Prng::new(seed);
         let has_application = main.role.has_source_nat() && !main.role.is_client();
-        let start = now.plus_ms(about_ms(&mut random, &[3_000]));
+        let start = now.plus_ms(about_ms(&mut random, &[FIRST_RETRIES_S]));
         Self {
             role: main.role,
             random,
@@ -260,7 +265,7 @@ impl User {
             journal.note(now, self.role.name, "an application begins to retry");
         }
 
-        for syn in retrying.poll(now, about_ms(&mut self.random, &[48 * 3_600])) {
+        for syn in retrying.poll(now, about_ms(&mut self.random, &[NEXT_RETRIES_S])) {
             router.seal(now, &syn.packet());
         }
         self.rush(now, Destination::App, router);
