@@ -75,7 +75,7 @@ pub(crate) enum Kind {
     /// An IP fragment from the inside port that the receiving worker reassembles for an SA in
     /// transport mode.
     InsideFragment,
-    /// A copy of a target's FIN or RST, which the receiving worker only records in its flow table.
+    /// A copy of a target's SYN-ACK, FIN or RST, which the receiving worker only records.
     FlowEnd,
 }
 
@@ -273,10 +273,19 @@ impl<B> Handoff<B> {
 
     /// Returns whether a burst from each port might not fit into the rings to other workers.
     pub(crate) fn is_congested(&mut self) -> bool {
-        if self.queued > self.congested {
+        self.has_more_than(self.congested)
+    }
+
+    /// Returns whether the rings to other workers are halfway to being congested.
+    pub(crate) fn is_busy(&mut self) -> bool {
+        self.has_more_than(self.congested / 2)
+    }
+
+    fn has_more_than(&mut self, packets: usize) -> bool {
+        if self.queued > packets {
             self.recount();
         }
-        self.queued > self.congested
+        self.queued > packets
     }
 
     /// Returns whether packets were handed to other workers, or refused, since the last

@@ -63,9 +63,9 @@ impl<P: Port> Nodes<P> {
         match sa.filter(|sa| is_known && decrypts(sa)) {
             Some(sa) => {
                 let siblings = context.tables.siblings.group_of(sa);
-                self.pass_on_flow_end(context, frame, siblings.iter().map(|sa| sa.worker));
+                self.pass_on_flow_end(context, frame, flags, siblings.iter().map(|sa| sa.worker));
             }
-            None => self.pass_on_flow_end(context, frame, 0..self.handoff.workers()),
+            None => self.pass_on_flow_end(context, frame, flags, 0..self.handoff.workers()),
         }
     }
 
@@ -109,13 +109,16 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         frame: &P::Buf,
+        flags: u8,
         workers: impl Iterator<Item = u32>,
     ) {
+        // A lost SYN-ACK only spoils one sample, but a lost FIN can hold up a drain for hours.
+        let is_end = Closed::of(flags, Closed::ByTarget).is_some();
         let own = self.handoff.own();
+
         for worker in workers.filter(|worker| *worker != own) {
-            if !self.handoff.is_congested()
-                && let Some(copy) = self.io.copy_of(Side::Inside, frame.bytes())
-            {
+            let is_full = if is_end { self.handoff.is_congested() } else { self.handoff.is_busy() };
+            if !is_full && let Some(copy) = self.io.copy_of(Side::Inside, frame.bytes()) {
                 self.handoff.give(worker, Kind::FlowEnd, context.tables.generation, copy, None);
             } else {
                 self.note_lost_answer(context);

@@ -13,16 +13,19 @@
 //! A client answers a SYN in an established connection with a challenge ACK (RFC 5961, 4.2). With
 //! the ACK flag, that SYN cannot open a connection, and Linux's connection tracking lets it pass.
 //!
-//! A connection that must survive is probed at its target instead, with a bare ACK. A target that
-//! no longer has the connection answers with a reset, which ends the flow (RFC 9293, 3.5.2).
+//! A connection that must survive gets the same challenge, and the client's ACK goes on to the
+//! target. An end that no longer has the connection answers with a reset (RFC 9293, 3.5.2).
+//!
+//! A client's firewall hides a closed connection, so one that is ending is probed at its target,
+//! with a bare ACK. That is not safe for others: Linux does not apply destination NAT to a segment
+//! outside the window, so a container's host answers with a reset although the connection is open.
 
 use crate::control::lease::LeaseState;
-use crate::control::services::Chosen;
-use crate::control::tables::Keeps;
+use crate::control::tables::{Keeps, TargetDelivery};
 use crate::nodes::delivery::{link, put_link, use_target_port};
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
-use crate::state::flows::Closed;
+use crate::state::flows::{Closed, FlowInfo};
 use crate::worker::{Context, Nodes, Origin};
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_RST, FLAG_SYN};
 use holdfast_packet::{Flow, PacketBuf, Port, Side, ethernet, ipv4};
@@ -83,37 +86,38 @@ impl<P: Port> Nodes<P> {
         self.send_segment_to_peer::<K>(context, &segment);
     }
 
-    /// Probes TCP connections, each of which is given with its backend.
+    /// Probes idle TCP connections.
     #[cold]
-    pub(crate) fn probe_flows(&mut self, context: &Context<'_>, flows: &[(Flow, u64)]) {
+    pub(crate) fn probe_flows(&mut self, context: &Context<'_>, flows: &[FlowInfo]) {
         let (lease, _) = self.handover.effective_lease(context.lease);
         if lease != LeaseState::Valid {
             return;
         }
         self.io.mark_leased();
 
-        for (flow, backend) in flows {
-            let Some(backend) = context.tables.backend(*backend) else { continue };
-            match flow {
-                Flow::V4(key) => self.probe_flow(context, key.packed(), &backend),
-                Flow::V6(key) => self.probe_flow(context, key.packed(), &backend),
+        for info in flows {
+            match info.key {
+                Flow::V4(key) => self.probe_flow(context, key.packed(), info),
+                Flow::V6(key) => self.probe_flow(context, key.packed(), info),
             }
         }
     }
 
-    fn probe_flow<K: Inner>(&mut self, context: &Context<'_>, flow: K, backend: &Chosen<'_>) {
+    fn probe_flow<K: Inner>(&mut self, context: &Context<'_>, flow: K, info: &FlowInfo) {
         let tables = context.tables;
+        let Some(backend) = tables.backend(info.target) else { return };
         if tables.policy(&flow.reversed().into_flow()).is_none() {
             // Neither a probe nor its answer should start a tunnel on demand.
             return;
         }
-        if backend.keeps() == Keeps::Reset {
+
+        let is_ending = match backend.target.delivery {
+            TargetDelivery::Nat { .. } => tables.mapped_backend(&info.key).is_none(),
+            _ => info.is_brief,
+        };
+        if backend.keeps() == Keeps::Reset || !is_ending {
             let challenge = stray(context, flow.reversed(), FLAG_SYN | FLAG_ACK);
             return self.send_segment_to_peer::<K>(context, &challenge);
-        }
-        if tables.mapped_backend(&flow.into_flow()).is_some_and(|id| id != backend.id) {
-            // The probe would redirect the mapping of a newer connection with the same ports.
-            return;
         }
 
         let Some(mut buf) = self.build_segment(&stray(context, flow, FLAG_ACK)) else { return };

@@ -4,7 +4,7 @@ use super::bench::*;
 use super::ipv6 as v6;
 use super::services::{configure, service};
 use super::source_nat::{ROUTER, block, replicate};
-use crate::{Keeps, Placement, ServiceDefinition, TargetDelivery, WorkerCommand};
+use crate::{FlowInfo, Keeps, Placement, ServiceDefinition, TargetDelivery, WorkerCommand};
 use holdfast_packet::ipv4::PROTOCOL_TCP;
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK as ACK, FLAG_RST as RST, FLAG_SYN as SYN};
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, MacAddr, Nanos, Side, ipv4, ipv6};
@@ -104,8 +104,17 @@ fn send(bench: &mut Bench, flow: Flow, flags: u8) -> Sent {
     sent(bench, &inside)
 }
 
-fn probe(bench: &mut Bench, flow: Flow) -> Sent {
-    bench.command(WorkerCommand::ProbeFlows([(flow, BACKEND)].into()));
+fn probe(bench: &mut Bench, key: Flow, is_brief: bool) -> Sent {
+    let info = FlowInfo {
+        key,
+        target: BACKEND,
+        idle_ms: 0,
+        is_brief,
+        is_open: true,
+        timeout_ms: 0,
+        is_inherited: true,
+    };
+    bench.command(WorkerCommand::ProbeFlows([info].into()));
     bench.poll();
     let inside = bench.sent(Side::Inside);
     sent(bench, &inside)
@@ -134,7 +143,7 @@ fn failed_backend_has_both_ends_reset_while_its_targets_other_service_goes_on() 
         let before = send(&mut bench, other, ACK);
         set_backends(&mut bench, [(0, Keeps::Reset), (others_weight, Keeps::All)]);
 
-        let challenge = probe(&mut bench, own).to_client[0];
+        let challenge = probe(&mut bench, own, true).to_client[0];
         assert_eq!((challenge.flow, challenge.flags), (own.reversed(), SYN | ACK));
         for _ in 0..2 {
             assert_eq!(send(&mut bench, own, ACK), resets(own, Some(at_target)), "{kind:?}");
@@ -171,18 +180,26 @@ fn inherited_connection_of_a_failed_backend_is_reset() {
 }
 
 #[test]
-fn probe_of_a_healthy_backend_is_an_ack_to_its_target_and_needs_the_lease() {
+fn probe_goes_to_a_healthy_target_only_for_an_ending_connection_and_needs_the_lease() {
     for kind in KINDS {
         let (mut bench, flow) = (serving(kind), flow(kind, 80));
         let at_target = open(&mut bench, flow);
 
-        let sent = probe(&mut bench, flow);
+        let sent = probe(&mut bench, flow, false);
+        assert!(sent.to_targets.is_empty(), "{kind:?}");
+        assert_eq!((sent.to_client[0].flow, sent.to_client[0].flags), (flow.reversed(), SYN | ACK));
+        let (_, answer) = send(&mut bench, flow, ACK).to_targets[0];
+        assert_eq!((answer.flow, answer.sequence, answer.flags), (at_target, CLIENTS, ACK));
+
+        // With NAT delivery, the mapping shows the end.
+        send(&mut bench, flow, RST);
+        let sent = probe(&mut bench, flow, kind != Kind::Nat);
         let (mac, segment) = sent.to_targets[0];
         assert_eq!((mac, segment.flow, segment.flags), (target_mac(1), at_target, ACK));
         assert!(sent.to_client.is_empty());
 
         bench.lease.set(Nanos::ZERO);
-        assert_eq!(probe(&mut bench, flow), Sent::default());
+        assert_eq!(probe(&mut bench, flow, true), Sent::default());
     }
 }
 

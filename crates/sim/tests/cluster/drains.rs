@@ -236,6 +236,29 @@ fn drain_asks_the_target_about_a_connection_that_ended_during_a_switchover() {
 }
 
 #[test]
+fn drain_asks_only_the_client_about_an_idle_connection_and_believes_either_ends_reset() {
+    for delivery in DELIVERIES {
+        let mut world = serving(Setup { delivery, workers: 2, ..Setup::default() }, "");
+        let [first, second] = [1, 2].map(|port| Connection::open(&mut world, port));
+        switch_over(&mut world);
+        world.take_inside_packets();
+        world.peers_mut()[0].take_packets();
+
+        assert_eq!(drain(&mut world), Some(2));
+        assert_eq!(headers(&world.take_inside_packets()), []);
+        let challenges = [first, second].map(|it| (it.at_client.reversed(), SYN | ACK));
+        assert_eq!(headers(&world.peers_mut()[0].take_packets()), challenges);
+
+        first.send(&mut world, RST);
+        second.send(&mut world, ACK);
+        world.run_for_ms(700);
+        assert_eq!(open_flows(&mut world), Some(1));
+        second.answer(&mut world, RST);
+        assert_drained(&mut world);
+    }
+}
+
+#[test]
 fn failed_check_resets_an_idle_connection_also_under_another_owner() {
     let changes: [Change; 3] = [|_| (), switch_over, crash];
     for (delivery, change) in

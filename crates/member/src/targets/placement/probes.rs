@@ -1,7 +1,7 @@
 //! The schedule for probing idle TCP connections; the workers' `resets` node sends the probes.
 //!
 //! The client of a backend that resets its connections is probed, because only its next segment
-//! lets a worker reset it. A draining target is probed for each connection that began under an
+//! lets a worker reset it. A draining target's connection is probed if it began under an
 //! earlier owner, because neither owner may have seen both of its FINs.
 //!
 //! A probe or its answer may be lost, so there are several rounds, with growing pauses.
@@ -13,7 +13,7 @@ use crate::networks::tables::TablesKeeper;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{FlowInfo, Keeps, WorkerCommand};
 use holdfast_packet::{Flow, Nanos, ipv4};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The reason for probing a backend's connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ enum Reason {
 #[derive(Debug, Default)]
 pub(super) struct Round {
     backends: BTreeMap<u64, Reason>,
-    flows: BTreeSet<(Flow, u64)>,
+    flows: BTreeMap<(Flow, u64), FlowInfo>,
 }
 
 impl Round {
@@ -40,7 +40,7 @@ impl Round {
         let is_tcp = info.key.protocol() == ipv4::PROTOCOL_TCP;
 
         if is_wanted && is_tcp && self.flows.len() < limits::FLOW_PROBES_MAX {
-            self.flows.insert((info.key, info.target));
+            self.flows.insert((info.key, info.target), *info);
         }
     }
 }
@@ -52,7 +52,7 @@ pub(super) struct Probes {
     /// The number of rounds since a backend last began to need probes.
     rounds: u32,
     next_round: Nanos,
-    unsent: BTreeSet<(Flow, u64)>,
+    unsent: BTreeMap<(Flow, u64), FlowInfo>,
     next_batch: Nanos,
 }
 
@@ -76,7 +76,7 @@ impl Probes {
         if now < self.next_round || self.rounds >= limits::FLOW_PROBE_ROUNDS {
             return Round::default();
         }
-        Round { backends: self.backends.clone(), flows: BTreeSet::new() }
+        Round { backends: self.backends.clone(), flows: BTreeMap::new() }
     }
 
     /// Starts to send the probes that a complete scan has selected.
@@ -100,7 +100,7 @@ impl Probes {
             return;
         }
 
-        let unsent = std::iter::from_fn(|| self.unsent.pop_first());
+        let unsent = std::iter::from_fn(|| self.unsent.pop_first()).map(|(_, info)| info);
         let batch = unsent.take(limits::FLOW_PROBES_PER_STEP).collect();
         cx.out.command(0, WorkerCommand::ProbeFlows(batch));
         self.next_batch = now.plus_ms(limits::FLOW_STEP_MS);
