@@ -415,8 +415,7 @@ impl Parser {
             };
             let config = lock(&self.reader).config(&settings);
             let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
-            // The problems' positions are left out, because they refer to a generated text.
-            let config = config.map_err(|all| in_one_line(all.iter().map(|it| &*it.what)));
+            let config = config.map_err(|all| describe_problems(purpose, &all));
             let config = config.and_then(|new| match purpose {
                 ReadingPurpose::InForce(_) => Ok(new),
                 _ => new_misfit(&used.config, &new).map_or(Ok(new), Err),
@@ -694,4 +693,15 @@ fn in_one_line<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
         shown.push(format!("and {more} more"));
     }
     shown.join("; ")
+}
+
+/// Describes why settings are invalid, with the fixes if an operator is planning them. The problems'
+/// positions are left out, because they refer to a generated text.
+fn describe_problems(purpose: ReadingPurpose, problems: &[Problem]) -> String {
+    let describe = |Problem { what, remedy, .. }: &Problem| match purpose {
+        ReadingPurpose::Plan { .. } if !remedy.is_empty() => format!("{what} ({remedy})"),
+        _ => what.clone(),
+    };
+    let described: Vec<String> = problems.iter().map(describe).collect();
+    in_one_line(described.iter().map(String::as_str))
 }

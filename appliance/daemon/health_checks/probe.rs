@@ -8,13 +8,18 @@ use mio::net::{TcpStream, UdpSocket};
 use mio::{Interest, Registry, Token};
 use rustix::io::Errno;
 use rustls::ClientConnection;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 pub(super) const IO_TIMEOUT: Duration = Duration::from_millis(CheckTiming::IO_TIMEOUT_MS);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(CheckTiming::EXCHANGE_TIMEOUT_MS);
+/// The time for which an HTTP server may finish a response that is already judged. Servers such as
+/// Patroni log a stack trace whenever a client leaves between the headers and the body.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The number of received bytes beyond which the rest of a judged response is not read.
+const DISCARDED_BYTES_MAX: usize = 16 * 1_024;
 /// The size of a health check's read buffer. It exceeds the longest expected answer and a DNS
 /// response without EDNS.
 const READ_BYTES: usize = 2_048;
@@ -50,6 +55,8 @@ pub(super) struct Probe {
     deadline: Instant,
     /// The configured time limit for the whole run, which replaces the default timeouts.
     timeout: Option<Duration>,
+    /// The outcome, while the server finishes its response.
+    outcome: Option<Result<(), Failure>>,
 }
 
 #[derive(Debug)]
@@ -135,7 +142,12 @@ impl Probe {
         registered.map_err(local("watch a socket"))?;
 
         let timeout = check.timing.timeout_ms.map(Duration::from_millis);
-        Ok(Self { transport, deadline: now + timeout.unwrap_or(IO_TIMEOUT), timeout })
+        Ok(Self {
+            transport,
+            deadline: now + timeout.unwrap_or(IO_TIMEOUT),
+            timeout,
+            outcome: None,
+        })
     }
 
     /// Returns the time at which [`Self::advance`] must be called if the socket has no event.
@@ -144,9 +156,24 @@ impl Probe {
     }
 
     /// Does the health check's I/O that is possible now, and returns the outcome once there is one.
-    /// The socket is read before the deadline is applied, so that a delay on this member does not
-    /// fail a target.
     pub(super) fn advance(&mut self, now: Instant) -> Option<Result<(), Failure>> {
+        if self.outcome.is_none() {
+            self.outcome = Some(self.judge(now)?);
+            self.deadline = self.deadline.min(now + CLOSE_TIMEOUT);
+        }
+
+        if let Transport::Tcp(connection) = &mut self.transport
+            && now < self.deadline
+            && connection.discard_response().is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
+        {
+            return None;
+        }
+        self.outcome.take()
+    }
+
+    /// Continues the exchange up to its outcome. The socket is read before the deadline is applied,
+    /// so that a delay on this member does not fail a target.
+    fn judge(&mut self, now: Instant) -> Option<Result<(), Failure>> {
         let outcome = match &mut self.transport {
             Transport::Udp { socket, expected } => expected.receive(socket),
             Transport::Tcp(connection) => {
@@ -241,6 +268,25 @@ fn open(kind: Type, own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure
 }
 
 impl Connection {
+    /// Reads the rest of a short HTTP response. Fails with [`ErrorKind::WouldBlock`] until the server
+    /// closes the connection.
+    fn discard_response(&mut self) -> io::Result<()> {
+        let Self { stream, exchange, received_bytes, .. } = self;
+        while *received_bytes < DISCARDED_BYTES_MAX {
+            let length = match exchange {
+                Exchange::Http { .. } => stream.read(&mut [0; READ_BYTES])?,
+                Exchange::Https { client, .. } => discard_records(client, stream)?,
+                Exchange::Nothing | Exchange::Tls(_) => break,
+            };
+            if length == 0 {
+                // The server has closed first, so a FIN leaves no socket in TIME-WAIT here.
+                return SockRef::from(&*stream).set_linger(None);
+            }
+            *received_bytes += length;
+        }
+        Ok(())
+    }
+
     /// Continues a health check's network I/O. Fails with [`ErrorKind::WouldBlock`] until there is
     /// an outcome.
     fn advance(&mut self, now: Instant) -> io::Result<()> {
@@ -315,6 +361,19 @@ fn receive_records(client: &mut ClientConnection, stream: &mut TcpStream) -> io:
 
     client.process_new_packets().map_err(tls::explain)?;
     Ok(length)
+}
+
+/// Discards a TLS client's data, and returns the length of the next read. A server may wait for the
+/// answer to its `close_notify` before it closes the connection.
+fn discard_records(client: &mut ClientConnection, stream: &mut TcpStream) -> io::Result<usize> {
+    let is_notified = io::copy(&mut client.reader(), &mut io::sink()).is_ok();
+    if !is_notified {
+        return receive_records(client, stream);
+    }
+
+    client.send_close_notify();
+    send_records(client, stream)?;
+    stream.read(&mut [0; READ_BYTES])
 }
 
 impl Expected {

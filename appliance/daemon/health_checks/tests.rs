@@ -3,7 +3,7 @@
 use super::body::BODY_BYTES_MAX;
 use super::http::ResponseParser;
 use super::monitor::{REASON_BYTES_MAX, reason};
-use super::probe::{Failure, IO_TIMEOUT, Probe};
+use super::probe::{CLOSE_TIMEOUT, Failure, IO_TIMEOUT, Probe};
 use super::*;
 use holdfast_ipsec::ServiceId;
 use holdfast_member::{Backend, Check, CheckTiming, HttpCheck, ServicePolicy};
@@ -100,9 +100,10 @@ fn serve(answer: &'static str) -> u16 {
     port
 }
 
-/// Starts a mock backend server that serves one TLS connection of `version` with a certificate for
-/// `names`, and returns its port. Its long page ends with the server name and the request.
-fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
+fn tls_server(
+    names: &[&str],
+    version: &'static rustls::SupportedProtocolVersion,
+) -> rustls::ServerConnection {
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
     let created = rcgen::generate_simple_self_signed(names).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
@@ -112,11 +113,17 @@ fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion)
         .with_no_client_auth()
         .with_single_cert(vec![created.cert.der().clone()], key)
         .unwrap();
+    rustls::ServerConnection::new(Arc::new(config)).unwrap()
+}
+
+/// Starts a mock backend server that serves one TLS connection of `version` with a certificate for
+/// `names`, and returns its port. Its long page ends with the server name and the request.
+fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
+    let mut server = tls_server(names, version);
     let listener = TcpListener::bind((HERE, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        let mut server = rustls::ServerConnection::new(Arc::new(config)).unwrap();
         let mut tls = rustls::Stream::new(&mut server, &mut stream);
         let mut request = [0; 1_024];
         let Ok(length) = tls.read(&mut request) else { return };
@@ -175,6 +182,27 @@ fn https_health_check_sends_its_name_accepts_any_certificate_and_reads_the_page(
 }
 
 #[test]
+fn https_health_check_answers_the_close_notify_of_the_server() {
+    for version in rustls::ALL_VERSIONS {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mut server = tls_server(&["a.example"], version);
+        let ending = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut tls = rustls::Stream::new(&mut server, &mut stream);
+            tls.read_exact(&mut [0; 3]).unwrap();
+            tls.conn.writer().write_all(b"HTTP/1.0 200 OK\r\n\r\n{}").unwrap();
+            tls.conn.send_close_notify();
+            tls.read_to_end(&mut Vec::new())
+        });
+
+        let check = HttpCheck { uses_tls: true, ..HttpCheck::new(port, "/") };
+        assert_eq!(failure_of(&Check::Http(check)), None);
+        ending.join().unwrap().unwrap();
+    }
+}
+
+#[test]
 fn check_timeout_replaces_the_default_timeouts() {
     for (timeout_ms, failure) in
         [(200, "no response within 200ms"), (5_000, "no response within 5s")]
@@ -196,6 +224,37 @@ fn check_timeout_replaces_the_default_timeouts() {
             panic!("{outcomes:?}")
         };
         assert_eq!(reason(error), failure);
+    }
+}
+
+#[test]
+fn http_health_check_gives_the_server_a_moment_to_finish_its_response() {
+    for (status, closes) in [(200, true), (503, true), (200, false), (503, false)] {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let check = TargetCheck::new(HERE, page(listener.local_addr().unwrap().port()).into());
+        let (mut poll, start) = (Poll::new().unwrap(), Instant::now());
+        let mut probe = Probe::start(HERE, &check, poll.registry(), Token(0), start).unwrap();
+        let mut next_event = |probe: &mut Probe| {
+            let mut events = Events::with_capacity(1);
+            poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
+            assert!(!events.is_empty());
+            probe.advance(start)
+        };
+
+        let (mut server, _) = listener.accept().unwrap();
+        write!(server, "HTTP/1.0 {status} Any\r\n\r\n").unwrap();
+        while probe.deadline() > start + CLOSE_TIMEOUT {
+            assert!(next_event(&mut probe).is_none());
+        }
+
+        server.write_all(b"{}").unwrap();
+        let outcome = if closes {
+            server.shutdown(std::net::Shutdown::Write).unwrap();
+            std::iter::repeat_with(|| next_event(&mut probe)).flatten().next()
+        } else {
+            probe.advance(start + CLOSE_TIMEOUT)
+        };
+        assert_eq!(outcome.unwrap().is_ok(), status == 200);
     }
 }
 

@@ -77,3 +77,12 @@ fn new_shard_needs_a_running_shard_0_and_refuses_its_data_directory() {
     let error = open_store(&second, &keys).unwrap_err().to_string();
     assert!(error.contains("in shard 1"), "{error}");
 }
+
+#[test]
+fn refusal_of_a_planned_change_includes_the_fix() {
+    let file =
+        document("service = [{ name = 's', ports = [80], targets = ['a'], check_fall = 5 }]");
+    let problems = file.config(file.settings()).err().unwrap();
+    let said = describe_problems(ReadingPurpose::Plan { operator: 1 }, &problems);
+    assert!(said.contains("or remove check_fall)"), "{said}");
+}

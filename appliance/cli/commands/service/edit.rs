@@ -1,6 +1,6 @@
 //! Builds the configuration changes of `holdfast service add`, `set` and `remove`.
 
-use super::servers::{Server, Servers, is_unnamed};
+use super::servers::{Server, Servers, is_unnamed, move_default_check};
 use crate::cli::answer::{Fault, Outcome};
 use crate::cli::commands::check_flags::CheckFlags;
 use crate::cli::entries::{OptionEdits, edit_request, entries_of, entry_of, removal};
@@ -179,7 +179,7 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
     let mut edits = new.edits.clone();
     edits.unset.retain(|it| it != BACKUP);
     edits.apply(service::SECTION, &mut entry, |entry| {
-        new.write_options(entry);
+        new.write_options(entry, present.as_ref());
         new.write_targets(entry, &mut servers)
     })?;
 
@@ -249,7 +249,7 @@ impl ServiceArguments {
         options
     }
 
-    fn write_options(&self, entry: &mut Entry) {
+    fn write_options(&self, entry: &mut Entry, before: Option<&Entry>) {
         let list = |items: &[String]| {
             let value =
                 |it: &String| it.parse::<i64>().map_or_else(|_| it.clone().into(), Value::from);
@@ -262,7 +262,11 @@ impl ServiceArguments {
         entry.update(service::TARGET_PORT, self.target_port.map(i64::from));
         entry.update(service::AFFINITY, self.affinity.as_deref());
 
+        if let Some(before) = before {
+            move_default_check(before, entry);
+        }
         self.check.write_to(entry);
+
         entry.update(service::MIN_HEALTHY, self.min_healthy);
         entry.update(service::FAIL_OPEN, self.fail_open);
         entry.update(service::RESET_ON_FAILURE, self.reset_on_failure);

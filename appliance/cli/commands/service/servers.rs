@@ -160,10 +160,9 @@ impl<'a> Servers<'a> {
             return Ok(());
         }
 
-        let check = port_on_targets(entry).map(|port| Value::from(format!("tcp:{port}")));
         for (option, value) in [
             (service::PROTOCOLS, Some(vec!["tcp"].into())),
-            (service::CHECK, check),
+            (service::CHECK, default_check(entry)),
             (service::AVOID_SILENT_TARGETS, Some(true.into())),
         ] {
             let is_unset = unset.iter().any(|it| option.is_named(&it.trim().replace('-', "_")));
@@ -173,6 +172,19 @@ impl<'a> Servers<'a> {
         }
         Ok(())
     }
+}
+
+/// Moves the check that `--server` gave a service to the port on which its targets now listen. A
+/// service without that flag's other default keeps its check, as in earlier releases.
+pub(super) fn move_default_check(before: &Entry, entry: &mut Entry) {
+    let is_default = default_check(before).is_some_and(|it| entry.get(service::CHECK) == Some(&it));
+    if is_default && before.has(service::AVOID_SILENT_TARGETS) {
+        entry.update(service::CHECK, default_check(entry));
+    }
+}
+
+fn default_check(entry: &Entry) -> Option<Value> {
+    port_on_targets(entry).map(|port| format!("tcp:{port}").into())
 }
 
 /// Returns the first port on which the targets of a service listen.

@@ -205,3 +205,19 @@ fn options_of_a_check_are_removed_with_it() {
     assert_writes(&add(&settings, "shop --check https:80").unwrap(), &[(SHOP.0, &https)]);
     assert_writes(&add(&settings, "shop --unset check").unwrap(), &[SHOP]);
 }
+
+#[test]
+fn only_the_default_check_of_servers_follows_their_port() {
+    let avoids = "avoid_silent_targets = true";
+    for (option, old, flags, new) in [
+        (avoids, 80, "", 81),
+        (avoids, 80, " --check tcp:80", 80),
+        (avoids, 22, "", 22),
+        ("", 80, "", 80),
+    ] {
+        let text = |port| format!("{}\n{option}\ncheck = 'tcp:{port}'", SHOP.1);
+        let settings = settings(&[UNNAMED, NAMED, (SHOP.0, &text(old))]);
+        let edit = add(&settings, &format!("shop --target-port 81{flags}")).unwrap();
+        assert_writes(&edit, &[(SHOP.0, &format!("{}\ntarget_port = 81", text(new)))]);
+    }
+}

@@ -470,6 +470,21 @@ fn restarted_standby_waits_a_limited_time_for_its_first_health_check_results() {
 }
 
 #[test]
+fn restarted_standby_waits_for_a_passed_check_of_a_service_that_fails_closed() {
+    let mut world = services::serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
+    services::set_check(&mut world, "echo", 1, true);
+    services::set(&mut world, "service.echo", "7 t1 t2 fail-closed");
+    world.restart(TWO, false).unwrap();
+    world.run_for_ms(3_000);
+
+    for (target, passes, ready) in [(2, false, 1), (1, true, 2)] {
+        services::set_check(&mut world, "echo", target, passes);
+        world.run_for_ms(300);
+        assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(ready));
+    }
+}
+
+#[test]
 fn slow_checks_extend_the_wait_for_first_results_and_for_members_to_agree() {
     let ready = |world: &mut World| status(world, ONE).cluster.successors_ready;
     let mut world = with_unchecked_standby(Setup::default(), |config| {

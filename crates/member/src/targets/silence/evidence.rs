@@ -127,8 +127,12 @@ impl Record {
             return;
         }
 
-        let candidates =
-            self.clients.iter().enumerate().filter(|(_, it)| !has_share || it.peer == peer);
+        // On a busy port, answered clients would displace a failing one between its attempts.
+        let failing = self.clients.iter().filter(|it| it.failures > 0).count();
+        let spares_failing = failing <= limits::HANDSHAKE_CLIENTS_MAX / 2;
+        let candidates = self.clients.iter().enumerate().filter(|(_, it)| {
+            if has_share { it.peer == peer } else { it.failures == 0 || !spares_failing }
+        });
         let Some((at, _)) = candidates.min_by_key(|(_, it)| it.seen) else { return };
         let dropped = self.clients.swap_remove(at);
 

@@ -165,6 +165,21 @@ fn backend_that_fails_for_one_peer_is_a_notice_until_a_second_peer_fails() {
 }
 
 #[test]
+fn failing_peer_is_named_among_hundreds_that_are_answered() {
+    let crowd = |answers| Vec::from_iter((10..210).flat_map(|peer| both((peer, 1), answers)));
+    let mut site = Site::serving(&[ANN]);
+    for _ in 0..limits::SILENT_AFTER_CONNECTIONS {
+        site.sample(&[connection(BOB, 2, None)]);
+        site.run(1, &crowd([ACCEPTED; 2]));
+    }
+    assert!(!site.had_verdict);
+    assert_eq!(site.ignored(), ["2 [10.77.2.1]"]);
+
+    site.run(3, &crowd([ACCEPTED, None]));
+    assert_eq!(site.silent(), [2]);
+}
+
+#[test]
 fn forged_sources_of_one_peer_neither_cause_nor_hide_silence() {
     for backends in [&[2][..], &[1, 2]] {
         let forged = |round: u8| -> Vec<Handshakes> {
