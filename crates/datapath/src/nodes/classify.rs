@@ -79,6 +79,20 @@ pub(crate) enum History {
 }
 
 impl InnerPacket {
+    /// Returns the metadata of a frame that [`fast_path_packet`] has accepted. Within that function's
+    /// `Option`, it would cost more instructions.
+    #[inline]
+    pub(crate) fn of_fast_path(header: &FastPathHeader, frame: &[u8]) -> Self {
+        let has_flag =
+            || PackedFlow::may_open_or_close(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
+        Self {
+            len: header.len,
+            opens_or_closes: header.protocol == ipv4::PROTOCOL_TCP && has_flag(),
+            hops: header.ttl,
+            history: History::Received,
+        }
+    }
+
     /// Returns the flow and metadata of a validated IPv4 packet.
     #[inline]
     pub(crate) fn of(packet: &ipv4::View<'_>) -> Result<(PackedFlow, Self), DropReason> {
@@ -328,7 +342,7 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
     verdict.unwrap_or_else(FromOutside::Drop)
 }
 
-/// Returns the flow and metadata of a fast-path IPv4 packet from inside that is sent to our MAC
+/// Returns the flow and header of a fast-path IPv4 packet from inside that is sent to our MAC
 /// address `own`. On `None`, the caller falls back to [`from_inside`], all of whose checks are also
 /// made here, except that for the inside address.
 #[inline]
@@ -336,17 +350,9 @@ pub(crate) fn fast_path_packet(
     frame: &[u8],
     own: PackedMac,
     lease: LeaseState,
-) -> Option<(PackedFlow, InnerPacket)> {
-    let packet = FastPathHeader::in_frame(frame, own).filter(|_| lease == LeaseState::Valid)?;
-    let has_flag =
-        || PackedFlow::may_open_or_close(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
-    let inner = InnerPacket {
-        len: packet.len,
-        opens_or_closes: packet.protocol == ipv4::PROTOCOL_TCP && has_flag(),
-        hops: packet.ttl,
-        history: History::Received,
-    };
-    Some((packet.flow()?, inner))
+) -> Option<(PackedFlow, FastPathHeader)> {
+    let header = FastPathHeader::in_frame(frame, own).filter(|_| lease == LeaseState::Valid)?;
+    Some((header.flow()?, header))
 }
 
 /// Returns the flow and metadata of a fast-path IPv6 packet from inside that is to be encrypted.

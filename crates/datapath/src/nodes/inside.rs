@@ -2,7 +2,9 @@
 
 use crate::control::lease::LeaseState;
 use crate::nat::{Replies, Reply};
-use crate::nodes::classify::{FromInside, fast_path_packet, fast_path_packet_v6, from_inside};
+use crate::nodes::classify::{
+    FromInside, InnerPacket, fast_path_packet, fast_path_packet_v6, from_inside,
+};
 use crate::nodes::io::finish_checksums;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::worker::{Context, Nodes, Origin};
@@ -71,7 +73,8 @@ impl<P: Port> Nodes<P> {
             if has_nat && next != at {
                 replies.swap(next, at);
             }
-            if let Some((flow, inner)) = fast_path_packet(buf.bytes(), own, lease) {
+            if let Some((flow, header)) = fast_path_packet(buf.bytes(), own, lease) {
+                let inner = InnerPacket::of_fast_path(&header, buf.bytes());
                 let flow = match replies.get(next).filter(|_| has_nat).unwrap_or(&Reply::None) {
                     Reply::ToPort(port) if has_room_for_header(flow.protocol(), inner.len) => {
                         port.restored(flow)
