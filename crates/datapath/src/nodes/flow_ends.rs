@@ -150,7 +150,9 @@ impl<P: Port> Nodes<P> {
         // Any sender counts here, because a target may answer through another target's router.
         // The worker's own challenges and resets are not the target's answers.
         let sender = ethernet::View::parse(frame.bytes()).ok().map(|it| it.source());
-        if sender != Some(context.tables.inside_mac) {
+        // `known` names the old target of a reopened flow, but the SYN went to the new target.
+        let is_reopened = K::parts(self).connections.flows.is_undecided(flow, hash);
+        if sender != Some(context.tables.inside_mac) && !is_reopened {
             self.note_answer(context, flow, &known, flags);
         }
 

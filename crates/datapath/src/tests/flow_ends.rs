@@ -141,6 +141,19 @@ fn flows(bench: &mut Bench) -> Vec<FlowInfo> {
 }
 
 #[test]
+fn answer_of_a_reused_ports_new_target_does_not_count_for_its_old_target() {
+    for mut connection in Connection::of_each_kind() {
+        let old = connection.establish();
+        connection.close_target(old);
+        assert_eq!(connection.bench.handshakes(), [(80, 1, Some(HandshakeAnswer::Accepted))]);
+
+        assert_ne!(connection.send(SYN, NEW), old);
+        connection.answer(SYN | ACK);
+        assert_eq!(connection.bench.handshakes(), []);
+    }
+}
+
+#[test]
 fn new_connection_from_a_reused_port_avoids_a_target_that_accepts_no_new_flows() {
     let endings: [fn(&mut Connection); 4] = [
         |_| (),

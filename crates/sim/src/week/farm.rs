@@ -138,7 +138,7 @@ impl Farm {
         };
         let samples = std::array::from_fn(|number| Sample {
             is_up: listed.iter().any(|it| it.name == NAMES[number] && it.state == "up"),
-            handshakes: std::mem::take(&mut self.servers[number].handshakes).len(),
+            handshakes: std::mem::take(&mut self.servers[number].handshakes),
         });
         let before = std::mem::replace(&mut self.samples, samples);
 

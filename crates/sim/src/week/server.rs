@@ -55,8 +55,10 @@ pub(super) struct Server {
     pub(super) fault: Option<Fault>,
     /// The start or the end of the latest fault.
     pub(super) changed_at: Nanos,
-    /// The sequence numbers of the SYNs since the caller last took them.
-    pub(super) handshakes: BTreeSet<u32>,
+    /// The sequence numbers of the SYNs since then, which reveal retransmissions.
+    syns: BTreeSet<u32>,
+    /// The number of new handshakes since the caller last took it.
+    pub(super) handshakes: usize,
     /// The first sequence numbers of the connections that the server's retransmissions gave up.
     pub(super) timed_out: BTreeSet<u32>,
 }
@@ -73,6 +75,7 @@ impl Server {
 
     pub(super) fn set_fault(&mut self, world: &mut World, fault: Option<Fault>) {
         (self.fault, self.changed_at) = (fault, world.now());
+        self.syns.clear();
         if let Some(host) = world.target_mut(self.number) {
             host.on = fault != Some(Fault::PowerOff);
         }
@@ -106,7 +109,7 @@ impl Server {
         }
         journal.trace(now, NAMES[self.number], segment);
         if segment.is_request() {
-            self.handshakes.insert(segment.seq);
+            self.handshakes += usize::from(self.syns.insert(segment.seq));
         }
         if self.is_deaf() {
             return;

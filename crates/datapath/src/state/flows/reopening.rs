@@ -43,6 +43,13 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
+    /// Returns whether a flow has two targets, of which either may answer.
+    pub(crate) fn is_undecided(&self, key: &K, hash: u64) -> bool {
+        let set = self.sets.get(self.index(hash));
+        let number = set.and_then(|set| set.targets.get(set.find(tag_of(hash), key.words())?));
+        number == Some(&UNDECIDED)
+    }
+
     /// Records that a SYN with this sequence number went to `target` instead of the flow's target.
     pub(crate) fn reopen(&mut self, key: &K, hash: u64, target: u64, sequence: u32) {
         let (new, at) = (self.number_of(target), self.index(hash));
