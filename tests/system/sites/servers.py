@@ -20,7 +20,14 @@ from harness.clients import Client, eap_secret
 from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import HARNESS, Machine, Site
-from office import RESOLVER, add_host, add_router, start_cluster, start_daemon, wait_for_owner
+from office import (
+    RESOLVER,
+    add_host,
+    add_router,
+    start_cluster,
+    start_daemon,
+    wait_for_owner,
+)
 
 PAGE = "services.md"
 WEB_SERVERS = {"web1": "10.0.1.20", "web2": "10.0.1.21"}
