@@ -279,6 +279,7 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
     ("budget", "Budget", "scheduler/budget"),
     ("old_sas", "OldSaRekeying", "shards"),
     ("exposed_sas", "ExposedSas", "exposure"),
+    ("history", "ConnectionHistory", "connection_history"),
 ];
 
 /// Returns the fields of a struct that are visible outside its own module and submodules.
