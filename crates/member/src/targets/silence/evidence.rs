@@ -164,6 +164,18 @@ impl Record {
         }
     }
 
+    /// Forgets all failures if the client that is now `answered` had failed too. The fault was then
+    /// the backend's, so the other clients must count as witnesses if the backend fails again.
+    pub(super) fn note_recovery(&mut self, now: Nanos, answered: &Handshakes) {
+        let is_answered = |it: &Client| (it.address, it.peer) == (answered.client, answered.peer);
+        let has_failed = |it: &Client| it.has_failed_within(now, limits::HANDSHAKE_MEMORY_MS);
+        if self.clients.iter().any(|it| is_answered(it) && has_failed(it)) {
+            for client in &mut self.clients {
+                (client.failing_since, client.failures, client.evidence) = (None, 0, 0);
+            }
+        }
+    }
+
     pub(super) fn has_failures(&self) -> bool {
         self.clients.iter().any(|it| it.failures > 0)
     }

@@ -134,7 +134,12 @@ impl Judge {
             }
             self.records += 1;
         }
-        records.entry(backend).or_default().add(now, handshakes);
+
+        let record = records.entry(backend).or_default();
+        if handshakes.answer.is_some() && self.verdicts.contains_key(&backend) {
+            record.note_recovery(now, handshakes);
+        }
+        record.add(now, handshakes);
     }
 
     fn note_probe(&mut self, now: Nanos, peer: u32, port: u16) {

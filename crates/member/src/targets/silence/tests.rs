@@ -99,6 +99,19 @@ fn silent_backend_recovers_with_any_answer_and_can_fail_again() {
 }
 
 #[test]
+fn backend_that_recovers_for_a_single_connection_becomes_silent_again() {
+    let mut site = Site::serving(&[ANN, BOB]);
+    site.run(3, &[both(ANN, [ACCEPTED, None]), both(BOB, [ACCEPTED, None])].concat());
+    assert_eq!(site.silent(), [2]);
+
+    site.sample(&[connection(ANN, 2, ACCEPTED)]);
+    assert!(site.silent().is_empty());
+
+    site.run(15, &both(BOB, [ACCEPTED, None]));
+    assert_eq!(site.silent(), [2]);
+}
+
+#[test]
 fn silence_is_forgotten_without_traffic_and_when_the_backend_closes() {
     let mut idle = Site::with_silent_backend();
     idle.run(290, &[]);
