@@ -61,7 +61,8 @@ impl Connection {
     pub(super) fn is_stalled(&self, now: Nanos, absence: Absence) -> bool {
         self.socket.in_flight.is_some_and(|sent| {
             let clear_since = sent.began.max(absence.troubled_at);
-            sent.due <= now && sent.sent_at > clear_since.plus_ms(LIMIT_MS)
+            let is_unanswered = sent.due <= now && self.socket.challenged_at < sent.sent_at;
+            is_unanswered && sent.sent_at > clear_since.plus_ms(LIMIT_MS)
         })
     }
 

@@ -118,8 +118,15 @@ impl Judge {
         }
     }
 
-    /// Notes that the gateway need not keep the session, because one side deletes it.
-    pub(super) fn release(&mut self, now: Nanos) {
+    /// Notes that the peer deletes its session. If that has already ended, nobody answers.
+    pub(super) fn note_logout(&mut self, now: Nanos) {
+        self.release(now);
+        if self.ended_at.is_some() {
+            self.disturb(now);
+        }
+    }
+
+    fn release(&mut self, now: Nanos) {
         self.held_until = self.held_until.min(now);
     }
 

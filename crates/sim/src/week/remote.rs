@@ -234,7 +234,7 @@ impl Remote {
             Event::LosePackets => suffer(Condition::Lossy, &[20, 120]),
             Event::Roam | Event::RekeyWhileRoaming => self.device.roam(),
             Event::BreakBeforeMake => {
-                self.judge.release(now);
+                self.judge.note_logout(now);
                 self.device.reauthenticate(now, false);
             }
             Event::MakeBeforeBreak => self.device.reauthenticate(now, true),

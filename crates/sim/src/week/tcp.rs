@@ -153,6 +153,8 @@ pub(super) struct Socket {
     is_remote_closed: bool,
     /// The time at which the latest acknowledged unit was sent, or the socket was opened.
     pub(super) confirmed_at: Nanos,
+    /// The latest time at which an earlier connection with the same ports has answered the SYN.
+    pub(super) challenged_at: Nanos,
 }
 
 impl Socket {
@@ -173,6 +175,7 @@ impl Socket {
             has_closed: false,
             is_remote_closed: false,
             confirmed_at: now,
+            challenged_at: Nanos::ZERO,
         }
     }
 
@@ -228,6 +231,7 @@ impl Socket {
         if self.expected.is_none() && !(is_next && segment.has(FLAG_SYN)) {
             // The other end still has an earlier connection with these ports.
             self.answer = segment.reset();
+            self.challenged_at = now;
             return Ok(None);
         }
 
