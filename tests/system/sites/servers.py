@@ -16,11 +16,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from gateway import LAPTOP, PASSWORD
+from harness.advice import advice
 from harness.clients import Client, eap_secret
 from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import HARNESS, Machine, Site
 from office import (
+    FLOATING,
     RESOLVER,
     add_host,
     add_router,
@@ -205,6 +207,23 @@ def web(office: Office) -> None:
     office.expect_ok()
 
 
+def firewall(office: Office) -> None:
+    """A server's firewall admits the members' checks, but not the users' traffic."""
+    server = office.servers["web2"]
+    server.run(f"nft 'table ip strict {{ chain input {{ type filter hook input priority 0; ip saddr {FLOATING} drop; }}; }}'")
+    browsing = office.client.machine.start(f"until read -t 0.1; do curl -s --max-time 1 {WEB} || true; done")
+
+    with advice(office.standby(), "target_silent") as action:
+        office.expect_listed(rf"web +{WEB_SERVERS['web2']} .* silent +ok ")
+        action.names("the target's firewall")
+        server.run("nft delete table ip strict")
+
+    browsing.type("stop")
+    browsing.finish()
+    office.expect_answers(WEB, {*WEB_SERVERS})
+    office.expect_ok()
+
+
 def https(office: Office) -> None:
     """The check sees a broken application behind a working nginx, and only its own service avoids the server."""
     office.manual.follow(PAGE, "Health checks").run(office.standby(), "holdfast service add shop")
@@ -272,5 +291,5 @@ def maintenance(office: Office) -> None:
     office.expect_ok()
 
 
-PARTS = [web, https, database, maintenance]
-NEEDS: dict[object, list[object]] = {https: [web], maintenance: [web]}
+PARTS = [web, firewall, https, database, maintenance]
+NEEDS: dict[object, list[object]] = {firewall: [web], https: [web], maintenance: [web]}
