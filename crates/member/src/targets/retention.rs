@@ -9,6 +9,10 @@
 //! | unhealthy for longer than its grace period, while another target serves | TCP connections |
 //! | otherwise | all |
 //!
+//! When the first target recovers from a failure of all, those that failed together with it get a
+//! short time to recover too. A target that replaces another, such as a promoted database replica,
+//! has failed much earlier, so the other's connections are reset at once.
+//!
 //! A flow that has moved stays with its new target, so nothing moves back when the old target
 //! recovers.
 
@@ -73,6 +77,17 @@ pub(crate) struct OnFailure {
 struct Grace {
     silent_until: Option<Nanos>,
     unhealthy_until: Option<Nanos>,
+    unhealthy_since: Option<Nanos>,
+    /// The time until which `reset_on_failure` waits although another target serves.
+    spared_until: Option<Nanos>,
+}
+
+impl Grace {
+    /// Returns whether two targets became unhealthy so close together that one cause is likely.
+    fn began_with(&self, other: &Self) -> bool {
+        let both = self.unhealthy_since.zip(other.unhealthy_since);
+        both.is_some_and(|(a, b)| a.max(b) <= a.min(b).plus_ms(limits::RECOVERY_GRACE_MS))
+    }
 }
 
 /// The latest decision on which targets (backend servers) keep their existing flows. Standbys
@@ -136,17 +151,33 @@ impl Retention {
             let silent_until = (!is_up).then(|| running.silent_until.unwrap_or(until));
             let mut unhealthy_until =
                 (!eligibility.healthy).then(|| running.unhealthy_until.unwrap_or(until));
+            let unhealthy_since =
+                (!eligibility.healthy).then(|| running.unhealthy_since.unwrap_or(now));
+            let mut spared_until = running.spared_until;
+
             if resumes {
                 // Targets that failed together recover together. The first one must not get the
                 // flows of all others.
                 let recovered = now.plus_ms(limits::RECOVERY_GRACE_MS.min(*grace_period_ms));
                 unhealthy_until = unhealthy_until.map(|end| end.max(recovered));
+
+                let mut serving = conditions.iter().filter(|it| it.serves());
+                let failed_together = serving
+                    .any(|it| before.get(&it.id).is_some_and(|other| running.began_with(other)));
+                let is_reset = self.vacated.get(id) == Some(&VacateCause::Reset);
+                spared_until = (failed_together && !is_reset).then_some(recovered);
             }
-            self.grace.insert(*id, Grace { silent_until, unhealthy_until });
+            let spared_until = spared_until.filter(|_| !eligibility.healthy);
+            self.grace.insert(
+                *id,
+                Grace { silent_until, unhealthy_until, unhealthy_since, spared_until },
+            );
+
             let deadline =
                 deadline_in_s.map(|in_s| now.plus_secs(in_s.min(limits::DRAIN_REVIEW_S)));
             // While no target serves, the fault may lie with the check or with this member.
-            let reset = unhealthy_until.map(|end| if any_serves { now } else { end });
+            let reset = unhealthy_until
+                .map(|end| if any_serves { spared_until.unwrap_or(now) } else { end });
             let ends = [
                 (reset.filter(|_| resets && !fails_open), VacateCause::Reset),
                 (deadline, VacateCause::Deadline),

@@ -408,7 +408,8 @@ fn reset_on_failure_waits_for_another_target_or_the_grace_period_and_yields_to_f
     let mut owner = Owner::with_targets(services, |target| target.grace_period_ms = 3_000);
 
     for (results, wait_ms, expected) in [
-        ([true, false], 0, [Keeps::All; 3]),
+        // The second target is a replica, which has failed its check for long when it is promoted.
+        ([true, false], 2 * limits::RECOVERY_GRACE_MS, [Keeps::All; 3]),
         ([false, false], 0, [Keeps::All; 3]),
         ([false, true], 0, [Keeps::Reset, Keeps::Reset, Keeps::All]),
         ([true, false], 0, [Keeps::All; 3]),
@@ -418,6 +419,32 @@ fn reset_on_failure_waits_for_another_target_or_the_grace_period_and_yields_to_f
         owner.run_for_ms(wait_ms);
         let keeps =
             [1, 2, 3].map(|service| owner.member.tables.balancer.keeps(backend(service, 1)));
+        assert_eq!(keeps, expected, "{results:?} for {wait_ms} ms");
+    }
+}
+
+#[test]
+fn reset_on_failure_lets_targets_that_failed_together_recover_together() {
+    const GRACE_MS: u64 = 4 * limits::RECOVERY_GRACE_MS;
+    let resets = ServicePolicy { reset_on_failure: true, ..<_>::default() };
+    let open = ServicePolicy { fail_open: Some(true), ..resets };
+    let services = vec![pair(1, resets), pair(2, open)];
+    let mut owner = Owner::with_targets(services, |target| target.grace_period_ms = GRACE_MS);
+
+    for (results, wait_ms, expected) in [
+        ([false, false], 0, [Keeps::All; 2]),
+        ([true, false], 1_000, [Keeps::All; 2]),
+        ([true, true], 0, [Keeps::All; 2]),
+        // The recovery has ended the wait.
+        ([true, false], 0, [Keeps::Reset; 2]),
+        ([false, false], GRACE_MS, [Keeps::Reset, Keeps::All]),
+        ([true, false], 0, [Keeps::Reset, Keeps::All]),
+        ([true, false], limits::RECOVERY_GRACE_MS, [Keeps::Reset; 2]),
+    ] {
+        (1..=2).for_each(|service| owner.set_checks(service, &results));
+        owner.run_for_ms(wait_ms);
+
+        let keeps = [1, 2].map(|service| owner.member.tables.balancer.keeps(backend(service, 2)));
         assert_eq!(keeps, expected, "{results:?} for {wait_ms} ms");
     }
 }
