@@ -116,7 +116,8 @@ impl<P: Port> Nodes<P> {
         let syn = (role == Role::Opens).then(|| K::tcp_sequence(buf.bytes())).flatten();
         let backend = self.assign(context, connection, hash, before, role, syn)?;
         if backend.keeps() == Keeps::Reset && role != Role::Datagram {
-            self.reset_both_ends(context, buf, connection, hash)?;
+            let destination = (backend.target, backend.target_port);
+            self.reset_both_ends(context, buf, connection, hash, destination)?;
         }
         if let Some(target_port) = backend.target_port {
             use_target_port::<K>(buf.bytes_mut(), target_port);

@@ -10,6 +10,9 @@
 //!          <---- RST ------           ----- RST ---->
 //! ```
 //!
+//! A keepalive has the sequence number before the expected one (RFC 9293, 3.8.4), and looks like
+//! any other segment. The target therefore gets a reset with each of the two numbers.
+//!
 //! A client answers a SYN in an established connection with a challenge ACK (RFC 5961, 4.2). With
 //! the ACK flag, that SYN cannot open a connection, and Linux's connection tracking lets it pass.
 //!
@@ -21,7 +24,7 @@
 //! outside the window, so a container's host answers with a reset although the connection is open.
 
 use crate::control::lease::LeaseState;
-use crate::control::tables::{Keeps, TargetDelivery};
+use crate::control::tables::{Keeps, TargetDelivery, TargetEntry};
 use crate::nodes::delivery::{link, put_link, use_target_port};
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
@@ -29,6 +32,9 @@ use crate::state::flows::{Closed, FlowInfo};
 use crate::worker::{Context, Nodes, Origin};
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_RST, FLAG_SYN};
 use holdfast_packet::{Flow, PacketBuf, Port, Side, ethernet, ipv4};
+
+/// A backend's target, and the port to which its service translates.
+type Destination<'a> = (&'a TargetEntry, Option<u16>);
 
 /// Returns the flow and the header of a TCP segment that a reset may answer.
 fn resettable<K: Inner>(packet: &[u8]) -> Option<(K, tcp::View<'_>)> {
@@ -51,8 +57,8 @@ fn stray<K: Inner>(context: &Context<'_>, flow: K, flags: u8) -> EmptySegment {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Answers a peer's segment with a reset, and replaces it with a reset for the target. Returns
-    /// `None` if the packet must be dropped instead.
+    /// Answers a peer's segment with a reset, sends the target a reset, and replaces the segment
+    /// with the target's second reset. Returns `None` if the packet must be dropped instead.
     #[cold]
     pub(super) fn reset_both_ends<K: Inner>(
         &mut self,
@@ -60,12 +66,14 @@ impl<P: Port> Nodes<P> {
         buf: &mut P::Buf,
         connection: &K,
         hash: u64,
+        destination: Destination<'_>,
     ) -> Option<()> {
         let Some((own, header)) = resettable::<K>(buf.bytes()) else {
             // A target that has missed data challenges our reset, and needs the client's answer.
             return (K::tcp_flags(buf.bytes())? & FLAG_RST != 0).then_some(());
         };
         let for_target = reset(own.into_flow(), header.sequence());
+        let after_keepalive = reset(own.into_flow(), header.sequence().wrapping_add(1));
 
         self.reset_peer(context, buf.bytes(), connection);
         K::parts(self).connections.flows.close(connection, hash, Closed::Fully, context.now);
@@ -74,7 +82,12 @@ impl<P: Port> Nodes<P> {
             // The flow of a fragment has no ports.
             return None;
         }
-        *buf = self.build_segment(&for_target)?;
+
+        // The lower number goes first. A target ignores a reset below its window, but would
+        // challenge one within it.
+        let first = self.build_segment(&for_target)?;
+        self.send_to_target(context, first, connection, destination);
+        *buf = self.build_segment(&after_keepalive)?;
         Some(())
     }
 
@@ -122,10 +135,20 @@ impl<P: Port> Nodes<P> {
 
         let Some(mut buf) = self.build_segment(&stray(context, flow, FLAG_ACK)) else { return };
         context.map_ports_in(std::slice::from_mut(&mut buf));
-        if let Some(port) = backend.target_port {
+        self.send_to_target(context, buf, &flow, (backend.target, backend.target_port));
+    }
+
+    fn send_to_target<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        mut buf: P::Buf,
+        flow: &K,
+        (target, target_port): Destination<'_>,
+    ) {
+        if let Some(port) = target_port {
             use_target_port::<K>(buf.bytes_mut(), port);
         }
-        if let Err(reason) = self.deliver(context, buf, (&flow, &flow), backend.target) {
+        if let Err(reason) = self.deliver(context, buf, (flow, flow), target) {
             context.drop_packet(reason);
         }
     }

@@ -128,9 +128,10 @@ fn open(bench: &mut Bench, flow: Flow) -> Flow {
 
 fn resets(flow: Flow, at_target: Option<Flow>) -> Sent {
     let reset = |flow, sequence| EmptySegment { flow, sequence, acknowledgement: 0, flags: RST };
+    let both = |flow| [CLIENTS, CLIENTS + 1].map(|sequence| (target_mac(1), reset(flow, sequence)));
     Sent {
         to_client: vec![reset(flow.reversed(), TARGETS)],
-        to_targets: Vec::from_iter(at_target.map(|it| (target_mac(1), reset(it, CLIENTS)))),
+        to_targets: at_target.into_iter().flat_map(both).collect(),
     }
 }
 
@@ -157,6 +158,25 @@ fn failed_backend_has_both_ends_reset_while_its_targets_other_service_goes_on() 
         );
         let next = send(&mut bench, own, SYN).to_targets.pop().map(|(mac, _)| mac);
         assert_eq!(next, (others_weight > 0).then(|| target_mac(2)));
+    }
+}
+
+#[test]
+fn keepalive_gives_a_failed_backend_a_reset_with_the_number_that_it_expects() {
+    for kind in KINDS {
+        let (mut bench, flow) = (serving(kind), flow(kind, 80));
+        let at_target = open(&mut bench, flow);
+        set_backends(&mut bench, [(0, Keeps::Reset), (1, Keeps::All)]);
+
+        let keepalive =
+            EmptySegment { flow, sequence: CLIENTS - 1, acknowledgement: TARGETS, flags: ACK };
+        let sealed = bench.peer.seal(&bytes(keepalive));
+        let inside = bench.inbound(&[sealed]);
+
+        let reset =
+            EmptySegment { flow: at_target, sequence: CLIENTS, acknowledgement: 0, flags: RST };
+        let to_targets = sent(&mut bench, &inside).to_targets;
+        assert!(to_targets.contains(&(target_mac(1), reset)), "{kind:?}: {to_targets:?}");
     }
 }
 

@@ -282,7 +282,7 @@ fn failed_check_resets_an_idle_connection_also_under_another_owner() {
 
         idle.send(&mut world, ACK);
         assert_eq!(received_in(&mut world, 2_500), [(replies, RST)]);
-        assert_eq!(headers(&world.take_inside_packets()), [(idle.at_target, RST)]);
+        assert_eq!(headers(&world.take_inside_packets()), [(idle.at_target, RST); 2]);
     }
 }
 
