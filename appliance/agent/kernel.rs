@@ -13,14 +13,21 @@ const ATF_PERM: u32 = 4;
 
 /// Returns the routes that stand for a network of this host, from all routing tables.
 pub(super) fn routes() -> io::Result<Vec<KernelRoute>> {
-    let mut routes = KernelRoute::all()?;
-    routes.retain(|it| match it.address.is_ipv4() {
+    Ok(KernelRoute::all()?.into_iter().filter(stands_for_network).collect())
+}
+
+/// Works like [`routes`] for the main table alone. The other tables may be too large to poll.
+pub(super) fn main_routes() -> io::Result<Vec<KernelRoute>> {
+    Ok(KernelRoute::all_in_main()?.into_iter().filter(stands_for_network).collect())
+}
+
+const fn stands_for_network(route: &KernelRoute) -> bool {
+    match route.address.is_ipv4() {
         // An operator's blackhole route counts, whereas a service address on `lo` does not.
-        true => it.is_unicast() || it.is_main(),
+        true => route.is_unicast() || route.is_main(),
         // An address from DHCPv6 may have no other route than its local one.
-        false => it.is_unicast() || it.is_local(),
-    });
-    Ok(routes)
+        false => route.is_unicast() || route.is_local(),
+    }
 }
 
 /// Returns whether `device` has a permanent neighbour entry that maps `address` to the MAC address

@@ -144,13 +144,11 @@ impl<'a> Host<'a> {
     /// member: then it must use `device`, which leads to the owner.
     fn add_missing_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
         let network = &self.config.network;
-        let routes = kernel::routes()?;
+        // A route in another table may apply to only some of the replies.
+        let routes = kernel::main_routes()?;
         let wanted = device.filter(|_| self.config.local.is_some());
         let index = wanted.and_then(|it| index_of(it).ok());
-        // A route in another table may apply to only some of the replies.
-        let usable = routes
-            .iter()
-            .filter(|it| it.is_main() && (wanted.is_none() || index == Some(it.interface)));
+        let usable = routes.iter().filter(|it| wanted.is_none() || index == Some(it.interface));
         let routed: BTreeSet<_> =
             usable.map(|it| Network { address: it.address, length: it.length }).collect();
         let missing: Vec<_> =

@@ -1,6 +1,7 @@
 //! Requests to the kernel's routing netlink. They can block for a long time.
 
 mod kernel_route;
+mod next_hops;
 mod route;
 
 pub use kernel_route::KernelRoute;

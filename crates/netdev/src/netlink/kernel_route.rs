@@ -1,5 +1,6 @@
 //! Reads the kernel's routing tables, for all of Holdfast's programs.
 
+use super::next_hops::{Hop, NextHops};
 use super::{DUMP, attribute, exchange, ip_address, message};
 use crate::sys::{half_at, word_at};
 use crate::{Network, PEER_METRICS};
@@ -13,6 +14,7 @@ const HOP_LEN: usize = 8;
 
 /// The constants of `linux/rtnetlink.h`.
 const RTA_VIA: u16 = 18;
+const RTA_NH_ID: u16 = 30;
 const RTAX_MTU: u16 = 2;
 const RTNH_F_DEAD: u8 = 1;
 const RTNH_F_LINKDOWN: u8 = 16;
@@ -67,8 +69,25 @@ impl KernelRoute {
     /// # Errors
     /// Returns the kernel's refusal.
     pub fn all() -> io::Result<Vec<Self>> {
-        let mut all = Self::dump(libc::AF_INET, &[])?;
-        all.extend(Self::dump(libc::AF_INET6, &[])?);
+        Self::of_both_families(&[])
+    }
+
+    /// Works like [`Self::all`] for the main table alone, so that other tables cost no time.
+    ///
+    /// # Errors
+    /// Returns the kernel's refusal.
+    pub fn all_in_main() -> io::Result<Vec<Self>> {
+        let table = u32::from(libc::RT_TABLE_MAIN).to_ne_bytes();
+        let mut all = Self::of_both_families(&[(libc::RTA_TABLE, &table[..])])?;
+
+        // A kernel before Linux 4.20 ignores the filter.
+        all.retain(Self::is_main);
+        Ok(all)
+    }
+
+    fn of_both_families(filter: &[(u16, &[u8])]) -> io::Result<Vec<Self>> {
+        let mut all = Self::dump(libc::AF_INET, filter)?;
+        all.extend(Self::dump(libc::AF_INET6, filter)?);
         all.retain(|it| !PEER_METRICS.contains(&it.metric));
         Ok(all)
     }
@@ -86,10 +105,10 @@ impl KernelRoute {
     /// of the main table, the best first. The latter also exist if the machine has that address itself.
     #[must_use]
     pub fn towards(host: Ipv4Addr) -> Vec<Self> {
-        let mut around = Self::all().unwrap_or_default();
+        let mut around = Self::all_in_main().unwrap_or_default();
         around.retain(|it| {
             let destination = Network { address: it.address, length: it.length };
-            it.is_main() && destination.contains(IpAddr::V4(host).into())
+            destination.contains(IpAddr::V4(host).into())
         });
         around.sort_by_key(|it| (Reverse(it.length), it.metric));
 
@@ -128,6 +147,9 @@ impl KernelRoute {
             other => other?,
         };
 
+        let needs_objects = entries.iter().any(|it| unresolved_object(it).is_some());
+        let objects = needs_objects.then(NextHops::read).transpose()?;
+
         let mut routes = Vec::new();
         for entry in &entries {
             // A kernel without IPv6 answers with its other families, and an old one adds its cache.
@@ -137,6 +159,15 @@ impl KernelRoute {
             }
 
             let Some(route) = Self::parse(entry) else { continue };
+            if let Some(objects) = &objects
+                && let Some(id) = unresolved_object(entry)
+            {
+                // An object that has just been removed has no hops, and its routes are gone too.
+                let hops = objects.resolve(id);
+                routes.extend(hops.iter().map(|hop| route.through(hop, hops.len() > 1)));
+                continue;
+            }
+
             match attribute(entry, HEAD_LEN, libc::RTA_MULTIPATH) {
                 Some(hops) => routes.extend(route.through_each(hops)),
                 None => routes.push(route),
@@ -169,6 +200,12 @@ impl KernelRoute {
         })
     }
 
+    /// Returns a copy of the route with the next hop of a nexthop object.
+    const fn through(self, hop: &Hop, is_multipath: bool) -> Self {
+        let Hop { interface, router, flags } = *hop;
+        Self { interface, router, is_down: is_down(flags), is_multipath, ..self }
+    }
+
     /// Returns a copy of a multipath route for each of its next `hops`.
     fn through_each(self, mut hops: &[u8]) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || {
@@ -192,6 +229,14 @@ const fn head(family: i32, length: u8) -> [u8; HEAD_LEN] {
 
 const fn is_down(flags: u8) -> bool {
     flags & (RTNH_F_DEAD | RTNH_F_LINKDOWN) != 0
+}
+
+/// Returns the ID of a route's nexthop object, unless the kernel has also reported the next hops.
+fn unresolved_object(entry: &[u8]) -> Option<u32> {
+    let get = |kind| attribute(entry, HEAD_LEN, kind);
+    let id = word_at(get(RTA_NH_ID)?, 0);
+
+    (get(libc::RTA_OIF).is_none() && get(libc::RTA_MULTIPATH).is_none()).then_some(id)
 }
 
 fn router(entry: &[u8], head_len: usize) -> Option<IpAddr> {

@@ -47,6 +47,29 @@ fn routes_are_read_from_all_tables_with_each_next_hop() {
     assert_eq!(added, expected);
     assert!(all.iter().all(|it| it.address != IpAddr::from([10, 77, 0, 0])), "a route to peers");
     assert_eq!(KernelRoute::to([10, 52, 0, 1].into()), None);
+
+    let in_main = KernelRoute::all_in_main().unwrap();
+    let added = in_main.iter().filter(|it| it.length == 17 && it.is_unicast());
+    assert_eq!(added.map(describe).collect::<Vec<_>>(), [expected[2]]);
+}
+
+#[test]
+fn routes_with_nexthop_objects_have_their_routers_without_the_compatibility_mode() {
+    let _site = Site::new();
+    sh("ip nexthop add id 1 via 192.0.2.1 dev eth0; ip nexthop add id 2 via 192.0.2.2 dev eth0
+        ip nexthop add id 3 group 1/2; ip nexthop add id 4 group 2
+        ip nexthop add id 5 via 2001:db8::1 dev eth0
+        ip route add 10.50.0.0/17 nhid 1; ip route add 10.51.0.0/17 nhid 3
+        ip route add 10.52.0.0/17 nhid 4; ip route add 10.53.0.0/17 nhid 5
+        ip route add fd00::/17 nhid 5");
+    let added_in_mode = |mode: u8| {
+        sh(&format!("echo {mode} > /proc/sys/net/ipv4/nexthop_compat_mode"));
+        Vec::from_iter(KernelRoute::all().unwrap().into_iter().filter(|it| it.length == 17))
+    };
+
+    let resolved_by_kernel = added_in_mode(1);
+    assert_eq!(resolved_by_kernel.iter().filter_map(|it| it.router).count(), 6);
+    assert_eq!(added_in_mode(0), resolved_by_kernel);
 }
 
 #[test]
