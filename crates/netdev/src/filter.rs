@@ -158,7 +158,7 @@ pub(crate) struct Filter {
     rules: Map<28>,
     datagrams: Map<8>,
     /// The flows that the kernel has on the gateway's ports, for a socket or by masquerading. The value
-    /// is the verdict of the port's rule.
+    /// is the verdict of the port's rule, unless [`Self::expire_ike_flows`] has marked the flow.
     kernel_flows: Arc<Map<16>>,
     pub(crate) spis: Arc<OwnSpis>,
     macs: Vec<MacAddr>,

@@ -17,7 +17,11 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The shortest time for which an idle flow of the kernel on an IKE port stays the kernel's. By
+/// default, connection tracking forgets a masqueraded UDP flow after two minutes.
+const IKE_FLOW_LIFETIME: Duration = Duration::from_secs(300);
 
 /// A filter with a copy of its rules.
 #[derive(Debug)]
@@ -61,13 +65,26 @@ pub struct Keeper {
     pub(crate) ike_watch: Option<IkeWatch>,
     /// The inputs from which `rules` were derived, unless the last update failed.
     applied: Option<(Claims, Machine)>,
+    /// The time of the next round of [`Filter::expire_ike_flows`].
+    pub(crate) next_expiry: Instant,
 }
 
 impl Keeper {
     pub(crate) fn new(own: Ipv4Addr, filter: Arc<Filter>, host: Option<HostLink>) -> Self {
         let (cluster_ports, reservation, guard) = Default::default();
         let rules = Rules::new(filter);
-        Self { own, host, cluster_ports, reservation, rules, guard, ike_watch: None, applied: None }
+        let next_expiry = Instant::now() + IKE_FLOW_LIFETIME;
+        Self {
+            own,
+            host,
+            cluster_ports,
+            reservation,
+            rules,
+            guard,
+            ike_watch: None,
+            applied: None,
+            next_expiry,
+        }
     }
 
     /// Adds a guard that can keep the claimed ports from the kernel after this process has ended.
@@ -147,6 +164,11 @@ impl Keeper {
     /// # Errors
     /// Returns the first refusal of the kernel. The next call tries again.
     pub fn apply(&mut self, claims: &Claims) -> io::Result<()> {
+        if Instant::now() >= self.next_expiry {
+            self.rules.filter.expire_ike_flows();
+            self.next_expiry = Instant::now() + IKE_FLOW_LIFETIME;
+        }
+
         let reserved = self.reservation.follow(claims.host_ports.as_ref());
         self.cluster_ports.set(&claims.cluster_ports, claims.has_earlier_members);
         let sockets = sockets::all();

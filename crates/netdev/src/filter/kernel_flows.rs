@@ -4,9 +4,9 @@
 //! gateway's peers, both tunnels have the same addresses and ports, and only their SPIs differ.
 
 use super::{
-    CONTEXT, FLOW, FRAME, Filter, IP, KEY, KEY_PORT, KEY_PROTOCOL, KEY_VERSION, NEXT_HEADER,
-    OFFSET, SKB_PRIORITY, SKB_SEGMENT_SIZE, TC_CONTINUE, VALUE, VERDICT, Verdict, flow_key,
-    ipv4_key, ipv6, prologue, read, read_or, wire,
+    CONTEXT, FLOW, FLOWS_MAX, FRAME, Filter, IP, KEY, KEY_PORT, KEY_PROTOCOL, KEY_VERSION,
+    NEXT_HEADER, OFFSET, SKB_PRIORITY, SKB_SEGMENT_SIZE, TC_CONTINUE, VALUE, VERDICT, Verdict,
+    flow_key, ipv4_key, ipv6, prologue, read, read_or, wire,
 };
 use crate::bpf::Operation::{Add, And};
 use crate::bpf::Register::{R0, R1, R2, R3, R4, Stack};
@@ -19,6 +19,7 @@ use crate::sys::bpf::{Hook, load};
 use holdfast_packet::ethernet::{TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::{tcp, udp};
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -43,7 +44,27 @@ const SPI_LEN: i32 = 4;
 /// The most datagrams that the kernel merges when it receives them (`UDP_GRO_CNT_MAX`).
 const MERGED_MAX: usize = 64;
 
+/// The value of a flow that has had no packet since the last round of expiry. No flow is recorded
+/// with this verdict.
+const IDLE: Verdict = Verdict::Kernel;
+
 impl Filter {
+    /// Removes the flows on the IKE ports that have had no packet since the previous call. Otherwise
+    /// the gateway would never again see a partner's unknown SPIs, and could not report a lost SA.
+    pub(crate) fn expire_ike_flows(&self) {
+        let flows = &self.kernel_flows;
+        // A key that was listed twice must not age twice.
+        let keys: BTreeSet<_> = flows.keys().take(FLOWS_MAX as usize).collect();
+
+        for key in &keys {
+            // The kernel may remove a flow at any time, and the next call repeats a failed change.
+            let Ok(value) = flows.get(key) else { continue };
+            if value != Verdict::Translated as u32 {
+                let _ = flows.set(key, (value != IDLE as u32).then_some(IDLE as u32));
+            }
+        }
+    }
+
     /// Loads the program that records the kernel's flows on the gateway's ports. It runs before a packet
     /// leaves, so no reply can be earlier.
     pub(crate) fn for_egress(&self, has_nat: bool) -> io::Result<OwnedFd> {
@@ -59,8 +80,8 @@ impl Filter {
         load(Hook::TrafficControl, code.label("kernel").set(R0, TC_CONTINUE).exit().finish())
     }
 
-    /// Adds the code for the gateway's own packets. Flows have no timeout, so a peer's packet must end
-    /// an earlier flow of the kernel on its NAT port.
+    /// Adds the code for the gateway's own packets. Flows on NAT ports have no timeout, so a peer's
+    /// packet must end an earlier flow of the kernel on its port.
     fn end_translated_flow(&self, code: &mut Assembler) {
         sent_ipv4(code, "kernel");
         read(code, NEXT_HEADER, 4);
@@ -96,7 +117,10 @@ impl Filter {
 
         any_flow_key(code.label("record"), [IP + 16, IP + 12], [NEXT_HEADER + 2, NEXT_HEADER]);
         code.map(R1, self.kernel_flows.number()).point(R2, FLOW).call(Helper::MapLookup);
-        code.jump_if(R0, Differs, 0, "kernel").store(VALUE, VERDICT);
+        code.jump_if(R0, Equal, 0, "update").load(R0, U32, R0, 0);
+        code.jump_if(R0, Differs, IDLE as i32, "kernel");
+
+        code.label("update").store(VALUE, VERDICT);
         code.map(R1, self.kernel_flows.number()).point(R2, FLOW).point(R3, VALUE).set(R4, 0);
         code.call(Helper::MapUpdate);
     }
@@ -130,6 +154,11 @@ impl Filter {
         code.jump_if(R0, Differs, 0, "own SA").label("find SA");
         code.map(R1, self.spis.sas.number()).point(R2, SPI_KEY).call(Helper::MapLookup);
         code.jump_if(R0, Differs, 0, "own SA");
+
+        // A flow that only receives is in use too. A NAT keepalive skips this code, because it may
+        // be meant for the gateway.
+        code.map(R1, self.kernel_flows.number()).point(R2, FLOW).call(Helper::MapLookup);
+        code.jump_if(R0, Equal, 0, "other SA").put_value(R0, Verdict::Ike as i32);
 
         code.label("other SA").set(VERDICT, Verdict::Kernel as i32).jump("divided");
         code.label("mixed").set(VERDICT, Verdict::Mixed as i32).jump("divided");

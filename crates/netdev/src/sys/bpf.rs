@@ -5,8 +5,10 @@ use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
 const MAP_CREATE: u32 = 0;
+const MAP_LOOKUP: u32 = 1;
 const MAP_UPDATE: u32 = 2;
 const MAP_DELETE: u32 = 3;
+const MAP_NEXT_KEY: u32 = 4;
 const PROGRAM_LOAD: u32 = 5;
 const LINK_CREATE: u32 = 28;
 
@@ -74,6 +76,34 @@ impl<const KEY: usize> Map<KEY> {
 
     pub(crate) fn number(&self) -> u32 {
         number(&self.0)
+    }
+
+    /// Returns an entry's value. This does not count as a use in a [`MapKind::LeastRecentlyUsed`].
+    pub(crate) fn get(&self, key: &[u8; KEY]) -> io::Result<u32> {
+        let mut value = [0_u8; 4];
+        let mut attributes = words(&[self.number(), 0]);
+        attributes.extend(address_of(key));
+        attributes.extend(address_of(value.as_mut_ptr()));
+
+        // SAFETY: the key and the value are alive, and have the sizes with which the map was created.
+        unsafe { call(MAP_LOOKUP, &attributes) }?;
+        Ok(u32::from_ne_bytes(value))
+    }
+
+    /// Returns the keys. They begin again with the first if the latest is removed in the meantime.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = [u8; KEY]> {
+        std::iter::successors(self.key_after(None), |key| self.key_after(Some(key)))
+    }
+
+    fn key_after(&self, key: Option<&[u8; KEY]>) -> Option<[u8; KEY]> {
+        let mut next = [0_u8; KEY];
+        let mut attributes = words(&[self.number(), 0]);
+        attributes.extend(key.map_or([0; 8], |key| address_of(key)));
+        attributes.extend(address_of(next.as_mut_ptr()));
+
+        // SAFETY: both keys are alive and have the map's size. A null address asks for the first key.
+        unsafe { call(MAP_NEXT_KEY, &attributes) }.ok()?;
+        Some(next)
     }
 
     /// Sets an entry, or removes it if `value` is `None`.

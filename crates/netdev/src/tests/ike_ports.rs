@@ -2,6 +2,7 @@
 
 use super::*;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::time::Instant;
 
 const DESK: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 50);
 const INIT: u8 = 34;
@@ -113,6 +114,36 @@ fn kernel_flow_is_divided_by_spi_over_ipv6_and_in_fragments() {
 
     site.keeper.own_spis().set(OwnSpi::Esp(1_000), false).unwrap();
     assert_eq!(receivers(&mut site), ["kernel"; 2]);
+}
+
+#[test]
+fn idle_kernel_flow_on_an_ike_port_expires() {
+    let mut site = site_with_tunnel();
+    let age = |site: &mut Site| {
+        site.keeper.next_expiry = Instant::now();
+        site.keeper.apply(&claims()).unwrap();
+    };
+    let keepalive = from_partner(4_500, &[0xff]);
+
+    for (port, unknown_spi) in [
+        (500, ike(500, [7, 8], INFORMATIONAL, FROM_RESPONDER)),
+        (4_500, from_partner(4_500, &esp(2_000, 1))),
+    ] {
+        let socket = listen(port);
+        for _ in 0..2 {
+            socket.send_to(b"hello", (NEIGHBOUR, port)).unwrap();
+            age(&mut site);
+        }
+        assert_eq!(site.receiver_of(&unknown_spi), "kernel", "sending keeps the flow");
+
+        age(&mut site);
+        assert_eq!(site.receiver_of(&unknown_spi), "kernel", "receiving keeps the flow");
+
+        age(&mut site);
+        site.receiver_of(&keepalive);
+        age(&mut site);
+        assert_eq!(site.receiver_of(&unknown_spi), "holdfast", "port {port}");
+    }
 }
 
 #[test]
