@@ -10,6 +10,8 @@
 
 #[path = "../support/common/mod.rs"]
 mod common;
+#[path = "targets/reboot.rs"]
+mod reboot;
 #[path = "targets/revoke.rs"]
 mod revoke;
 
