@@ -228,12 +228,19 @@ static uint16_t transmit(void *handle, struct rte_mbuf **frames, uint16_t count)
 	return count;
 }
 
+static void raise_event(uint16_t id, enum rte_eth_event_type event)
+{
+	char name[RTE_ETH_NAME_MAX_LEN];
+
+	if (rte_eth_dev_get_name_by_port(id, name) == 0)
+		rte_eth_dev_callback_process(rte_eth_dev_allocated(name), event, NULL);
+}
+
 static void begin_fault(const struct entry *fault)
 {
 	struct port *port = &ports[fault->port];
 	struct queue *queue = &port->now.queues[fault->number % QUEUES_MAX];
 	bool is_reset = strcmp(fault->word, "reset") == 0, is_link_loss = strcmp(fault->word, "link-down") == 0;
-	char name[RTE_ETH_NAME_MAX_LEN];
 
 	pthread_mutex_lock(&port->lock);
 	queue->tx_is_stuck |= strcmp(fault->word, "stuck-tx") == 0;
@@ -243,9 +250,8 @@ static void begin_fault(const struct entry *fault)
 	port->now.link_is_down |= is_link_loss;
 	pthread_mutex_unlock(&port->lock);
 
-	if ((is_reset || is_link_loss) && rte_eth_dev_get_name_by_port(fault->port, name) == 0)
-		rte_eth_dev_callback_process(rte_eth_dev_allocated(name),
-			is_reset ? RTE_ETH_EVENT_INTR_RESET : RTE_ETH_EVENT_INTR_LSC, NULL);
+	if (is_reset || is_link_loss)
+		raise_event(fault->port, is_reset ? RTE_ETH_EVENT_INTR_RESET : RTE_ETH_EVENT_INTR_LSC);
 }
 
 static void *take_orders(void *unused)
@@ -332,6 +338,8 @@ int rte_eth_dev_start(uint16_t id)
 
 int rte_eth_dev_reset(uint16_t id)
 {
+	/* The watchdog of iavf also reports a reset that the driver itself has asked for. */
+	raise_event(id, RTE_ETH_EVENT_INTR_RESET);
 	return rte_eth_dev_stop(id);
 }
 

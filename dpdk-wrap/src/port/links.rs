@@ -27,7 +27,8 @@ pub(super) enum Membership {
 /// The events of one device, which a thread of its driver records.
 #[derive(Debug, Default)]
 pub(super) struct Events {
-    pub(super) was_reset: AtomicBool,
+    /// Whether the driver has asked for a reset since the end of the last one.
+    was_reset: AtomicBool,
     was_removed: AtomicBool,
     /// Whether the driver has asked for a reset that it does not implement.
     lacks_reset: AtomicBool,
@@ -37,8 +38,10 @@ pub(super) struct Events {
 pub(super) struct PhysicalLink {
     pub(super) id: u16,
     pub(super) name: String,
-    pub(super) events: &'static Events,
+    events: &'static Events,
     pub(super) membership: Membership,
+    /// Whether the link was lost, and has not been started since its repair began.
+    pub(super) is_under_repair: bool,
     /// Whether the driver counts the drops of all full queues as errors of the first queue.
     hides_losses: bool,
     /// The driver's count of missed frames at the last reading.
@@ -59,6 +62,22 @@ pub(super) fn bond_members(id: u16) -> Vec<u16> {
 pub(super) fn has_driver(id: u16, name: &CStr) -> bool {
     // SAFETY: DPDK checks the number, and the name is a C string.
     unsafe { sys::holdfast_port_has_driver(id, name.as_ptr()) != 0 }
+}
+
+/// Resets a device, and returns DPDK's code. Any later reset event needs another repair.
+///
+/// # Safety
+/// See [`PhysicalLink::reset`].
+unsafe fn reset_device(id: u16, events: &Events) -> c_int {
+    // SAFETY: the caller guarantees that the queues are unused.
+    let code = unsafe { sys::rte_eth_dev_reset(id) };
+
+    // iavf can report the reset that this call causes. Keeping that event would repeat the repair
+    // for ever.
+    if code == 0 {
+        events.was_reset.store(false, Ordering::Release);
+    }
+    code
 }
 
 impl PhysicalLink {
@@ -93,6 +112,7 @@ impl PhysicalLink {
             name: name.into_owned(),
             events,
             membership: Membership::Joined,
+            is_under_repair: false,
             hides_losses: has_driver(id, c"net_ixgbe"),
             missed_before: AtomicU64::new(0),
             missed: AtomicU64::new(0),
@@ -105,16 +125,18 @@ impl PhysicalLink {
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.is_gone() || self.events.was_reset.load(Ordering::Acquire)
+        self.is_gone() || self.is_under_repair || self.events.was_reset.load(Ordering::Acquire)
     }
 
     /// Makes the driver initialize the device again, and returns whether the driver can do that.
     ///
     /// # Safety
     /// No thread may use the link's queues until it has been configured and started again.
-    pub(super) unsafe fn reset(&self) -> Result<bool, DpdkError> {
+    pub(super) unsafe fn reset(&mut self) -> Result<bool, DpdkError> {
+        self.is_under_repair = self.is_lost();
+
         // SAFETY: the caller guarantees that the queues are unused.
-        let code = unsafe { sys::rte_eth_dev_reset(self.id) };
+        let code = unsafe { reset_device(self.id, self.events) };
         if code == NOT_SUPPORTED {
             if !self.is_lost() {
                 return Ok(false);

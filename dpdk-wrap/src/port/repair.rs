@@ -6,7 +6,6 @@ use crate::QueuePair;
 use crate::error::{DpdkError, check};
 use holdfast_dpdk_sys as sys;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// The links whose devices are initialized again when a port is reopened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +30,7 @@ impl Port<Started> {
         let _ = unsafe { sys::holdfast_port_stop(device.id) };
 
         let Started { links, setup, .. } = &mut self.state;
-        for link in links.iter().filter(|link| link.membership == Membership::Joined) {
+        for link in links.iter_mut().filter(|link| link.membership == Membership::Joined) {
             let is_wanted = link.is_lost() || scope == ResetScope::All;
             // SAFETY: as above.
             let was_reset = is_wanted && unsafe { link.reset() }?;
@@ -47,8 +46,8 @@ impl Port<Started> {
 
         // SAFETY: an open, configured port.
         check(unsafe { sys::rte_eth_dev_start(device.id) }, "rte_eth_dev_start", &device.name)?;
-        for link in links.iter().filter(|link| link.membership == Membership::Joined) {
-            link.events.was_reset.store(false, Ordering::Release);
+        for link in links.iter_mut().filter(|link| link.membership == Membership::Joined) {
+            link.is_under_repair = false;
         }
 
         let outcome = device.receive(setup.filters.clone(), setup.options.promiscuous);
@@ -116,7 +115,7 @@ impl Port<Started> {
                 // Any refusal was reported when the port started.
                 drivers::adapt(link.id, &self.state.setup.filters.vlans);
                 link.membership = Membership::Joined;
-                link.events.was_reset.store(false, Ordering::Release);
+                link.is_under_repair = false;
             }
             outcome = outcome.and(joined);
         }

@@ -4,9 +4,13 @@ use crate::common::{TIMEOUT, TestPlan, TestSetup};
 use crate::{change_settings, start_first_wrapped, start_with_bond};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::mock_nic::{Fault, MockNic};
+use holdfast_testbed::process::Process;
 
 const OUTSIDE: &str = "net_af_packet0";
 const INSIDE: &str = "net_af_packet1";
+/// The link that a bond uses at first.
+const PRIMARY: &str = "net_tap0";
+const BACKUP: &str = "net_tap1";
 
 /// Returns whether the status of member 2, whose own ports work, contains `text`.
 fn status_has(setup: &TestSetup, text: &str) -> bool {
@@ -18,6 +22,22 @@ fn serve_through_first(setup: &mut TestSetup) -> Result<(), TestbedError> {
     setup.ask_to_hand_over(owner, 1);
     setup.expect_traffic();
     Ok(())
+}
+
+/// Starts a cluster whose first member has a bond on the mock NIC. The process is the bond's hub.
+fn bonded_cluster() -> Result<(TestSetup, MockNic, Process), TestbedError> {
+    let mut parts = None;
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
+        let nic = MockNic::build(&testbed.dir("nic"))?;
+        let hub = start_with_bond(cluster, testbed, &nic.wrapper())?;
+        parts = Some((nic, hub));
+        Ok(())
+    });
+    let setup = setup?;
+    let (nic, hub) = parts.expect("the members have started");
+
+    setup.connect_all()?;
+    Ok((setup, nic, hub))
 }
 
 #[test]
@@ -48,28 +68,35 @@ fn dead_queues_and_resets_are_repaired_without_a_restart_on_the_owner_and_on_a_s
 
 #[test]
 fn bond_keeps_serving_while_a_link_is_reset_and_any_member_names_a_lost_link() {
-    let mut parts = None;
-    let setup = TestPlan::default().build_with(|cluster, testbed| {
-        let nic = MockNic::build(&testbed.dir("nic"))?;
-        let hub = start_with_bond(cluster, testbed, &nic.wrapper())?;
-        parts = Some((nic, hub));
-        Ok(())
-    });
-    let (mut setup, (nic, _hub)) = (setup.unwrap(), parts.unwrap());
-    setup.connect_all().unwrap();
+    let (mut setup, nic, _hub) = bonded_cluster().unwrap();
     serve_through_first(&mut setup).unwrap();
     let owner = setup.owner();
     assert_eq!(owner.0, 1);
 
-    nic.inject("net_tap0", Fault::Reset).unwrap();
+    nic.inject(PRIMARY, Fault::Reset).unwrap();
     setup.wait_for("the link's return", |it| {
-        nic.starts("net_tap0") == 2 && !status_has(it, "bond_degraded")
+        nic.starts(PRIMARY) == 2 && !status_has(it, "bond_degraded")
     });
     setup.expect_traffic();
 
     // Unlike a NIC's driver, DPDK's TAP driver would not tell the bond of a lost link.
-    nic.inject("net_tap1", Fault::LinkDown).unwrap();
+    nic.inject(BACKUP, Fault::LinkDown).unwrap();
     setup.wait_for("the notice", |it| status_has(it, "member 1 has lost its link net_tap1"));
     setup.expect_traffic();
-    assert_eq!((setup.owner(), nic.starts("net_tap1")), (owner, 1));
+    assert_eq!((setup.owner(), nic.starts(BACKUP)), (owner, 1));
+}
+
+#[test]
+fn link_that_is_reset_again_during_its_repair_is_repaired_again() {
+    let (mut setup, nic, _hub) = bonded_cluster().unwrap();
+    setup.cluster.wait_until_warm(TIMEOUT).unwrap();
+
+    // Nothing but the event shows a fault of the backup link. It recurs while the link starts.
+    nic.inject_lasting(BACKUP, Fault::Reset).unwrap();
+    setup.wait_for("the first repair", |_| nic.starts(BACKUP) >= 2);
+    nic.mend().unwrap();
+
+    setup.wait_for("the second repair", |it| {
+        nic.starts(BACKUP) >= 3 && !status_has(it, "bond_degraded")
+    });
 }
