@@ -4,7 +4,7 @@
 //!
 //! This crate is the only user of the raw bindings in `holdfast-dpdk-sys`, and these two crates
 //! contain all `unsafe` code that calls DPDK. It treats frames as bytes: it is *not* a network
-//! stack, implements no protocol, starts no threads and has no logger.
+//! stack, implements no protocol and has no logger. It starts a thread only to reset a bond's link.
 //!
 //! ```text
 //!   EalConfig ──> Eal (token: the environment is up) ──> Mempool ── alloc ──> Mbuf

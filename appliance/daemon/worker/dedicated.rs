@@ -10,6 +10,7 @@ use holdfast_dpdk_wrap::{
 use holdfast_ike::EspSteering;
 use holdfast_packet::Nanos;
 use holdfast_worker::AnyQueue;
+use std::task::Poll;
 
 /// The pause before a bond's lost link is first reset. Each failure doubles it.
 const REJOIN_MS: u64 = 1_000;
@@ -82,7 +83,8 @@ impl DedicatedPort {
             }
             self.rejoin_doublings = 0;
         } else if self.port.has_detached_links() && now >= self.rejoin_at {
-            if let Err(error) = self.port.rejoin_links() {
+            let Poll::Ready(outcome) = self.port.rejoin_links() else { return };
+            if let Err(error) = outcome {
                 log::warn!(port = self.port.name(), %error, "cannot return a link to its bond after a reset");
             }
             self.rejoin_doublings = REJOIN_DOUBLINGS_MAX.min(self.rejoin_doublings + 1);

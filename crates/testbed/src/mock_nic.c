@@ -5,7 +5,10 @@
  *   orders/    faults that begin now; the file is removed when the fault is in force
  *   lasting/   faults that begin whenever the port starts
  *   quirks/    properties of the NIC and its driver
- * The file `starts` gets a line with the port's name for each start. */
+ * These files get a line with the port's name:
+ *   starts     for each start
+ *   resets     when its driver begins a reset
+ *   filters    for each unicast filter that is added */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
@@ -24,6 +27,7 @@ int rte_eth_dev_callback_process(void *device, enum rte_eth_event_type event, vo
 #define REAL(function) ((typeof(&function))dlsym(RTLD_NEXT, #function))
 
 enum { QUEUES_MAX = 32, WAITING_MAX = 512, KEY_BYTES = 40, TABLE_ENTRIES = 128, FILTERS_MAX = 4, DESCRIPTORS_MAX = 1024 };
+enum { FILE_POLL_US = 20000 };
 
 struct queue {
 	struct port *port;
@@ -98,6 +102,17 @@ static int quirk(uint16_t id, const char *word)
 		if (entry.port == id && strcmp(entry.word, word) == 0)
 			number = entry.number;
 	return number;
+}
+
+static void record(uint16_t id, const char *list)
+{
+	char name[RTE_ETH_NAME_MAX_LEN];
+	FILE *file;
+
+	if (rte_eth_dev_get_name_by_port(id, name) == 0 && (file = fopen(path_of(list), "a")) != NULL) {
+		fprintf(file, "%s\n", name);
+		fclose(file);
+	}
 }
 
 static void wait_for_mailbox(uint16_t id)
@@ -258,7 +273,7 @@ static void *take_orders(void *unused)
 {
 	struct entry order;
 
-	for (;; usleep(20000))
+	for (;; usleep(FILE_POLL_US))
 		for (DIR *orders = opendir(path_of("orders")); next_entry(orders, &order);) {
 			begin_fault(&order);
 			unlinkat(dirfd(orders), order.file, 0);
@@ -314,9 +329,7 @@ static void take_over(uint16_t id)
 int rte_eth_dev_start(uint16_t id)
 {
 	static pthread_once_t once = PTHREAD_ONCE_INIT;
-	char name[RTE_ETH_NAME_MAX_LEN];
 	struct entry fault;
-	FILE *starts;
 	int code = ports[id].has_started && quirk(id, "refuses-restart") ? -EIO : REAL(rte_eth_dev_start)(id);
 
 	if (code != 0 || rte_eth_fp_ops[id].rx_pkt_burst == receive)
@@ -329,15 +342,16 @@ int rte_eth_dev_start(uint16_t id)
 		if (fault.port == id)
 			begin_fault(&fault);
 
-	if (rte_eth_dev_get_name_by_port(id, name) == 0 && (starts = fopen(path_of("starts"), "a")) != NULL) {
-		fprintf(starts, "%s\n", name);
-		fclose(starts);
-	}
+	record(id, "starts");
 	return pthread_once(&once, start_thread);
 }
 
 int rte_eth_dev_reset(uint16_t id)
 {
+	record(id, "resets");
+	while (quirk(id, "hangs-in-reset"))
+		usleep(FILE_POLL_US);
+
 	/* The watchdog of iavf also reports a reset that the driver itself has asked for. */
 	raise_event(id, RTE_ETH_EVENT_INTR_RESET);
 	return rte_eth_dev_stop(id);
@@ -441,6 +455,8 @@ int rte_eth_dev_mac_addr_add(uint16_t id, struct rte_ether_addr *mac, uint32_t p
 {
 	if (rte_is_multicast_ether_addr(mac) || find_filter(&ports[id].now, mac) != NULL)
 		return 0;
+
+	record(id, "filters");
 	return replace_filter(id, &(struct rte_ether_addr){ 0 }, mac);
 }
 

@@ -37,6 +37,8 @@ pub enum Fault {
 pub enum Quirk {
     /// A process can start the port only once.
     RefusesRestart,
+    /// The driver's reset does not return until [`MockNic::finish_reset`] is called.
+    HangsInReset,
     /// Reading the statistics and changing a MAC filter take this many milliseconds.
     SlowMailbox(u16),
     /// The driver is `net_ixgbe`, which reports all losses as errors of queue 0.
@@ -76,6 +78,7 @@ impl Quirk {
     const fn entry(self) -> (&'static str, u16) {
         match self {
             Self::RefusesRestart => ("refuses-restart", 1),
+            Self::HangsInReset => ("hangs-in-reset", 1),
             Self::SlowMailbox(ms) => ("slow-mailbox", ms),
             Self::Intel82599 => ("net_ixgbe", 1),
             Self::IntelVf => ("net_ixgbe_vf", 1),
@@ -152,15 +155,42 @@ impl MockNic {
         self.write("quirks", port, quirk.entry()).map(drop)
     }
 
+    /// Ends a port's [`Quirk::HangsInReset`].
+    ///
+    /// # Errors
+    /// Fails if the port does not have that quirk.
+    pub fn finish_reset(&self, port: &str) -> Result<(), TestbedError> {
+        let quirk = self.path_of("quirks", port, Quirk::HangsInReset.entry());
+        fs::remove_file(&quirk).map_err(|e| TestbedError::file("remove", &quirk, e))
+    }
+
     /// Returns how often a port has been started, by any process.
     pub fn starts(&self, port: &str) -> usize {
-        let starts = fs::read_to_string(self.dir.join("starts")).unwrap_or_default();
-        starts.lines().filter(|line| *line == port).count()
+        self.count("starts", port)
+    }
+
+    /// Returns how often a port's driver has begun a reset.
+    pub fn resets(&self, port: &str) -> usize {
+        self.count("resets", port)
+    }
+
+    /// Returns how many unicast filters have been added to a port.
+    pub fn added_filters(&self, port: &str) -> usize {
+        self.count("filters", port)
+    }
+
+    fn count(&self, list: &str, port: &str) -> usize {
+        let lines = fs::read_to_string(self.dir.join(list)).unwrap_or_default();
+        lines.lines().filter(|line| *line == port).count()
+    }
+
+    fn path_of(&self, list: &str, port: &str, entry: (&str, u16)) -> PathBuf {
+        let (word, number) = entry;
+        self.dir.join(list).join(format!("{port} {word} {number}"))
     }
 
     fn write(&self, list: &str, port: &str, entry: (&str, u16)) -> Result<PathBuf, TestbedError> {
-        let (word, number) = entry;
-        let file = self.dir.join(list).join(format!("{port} {word} {number}"));
+        let file = self.path_of(list, port, entry);
         write_file(&file, "").map(|()| file)
     }
 }

@@ -4,16 +4,19 @@
 
 use super::{NOT_SUPPORTED, Port, Started};
 use crate::PortStatistics;
-use crate::error::{DpdkError, check};
+use crate::error::{DpdkError, Errno, check, refused};
 use holdfast_dpdk_sys as sys;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
 
 /// The limit on the links of a bond, which is DPDK's default limit on all ports.
 const LINKS_MAX: u16 = 32;
 /// `RTE_ETH_NAME_MAX_LEN`.
 const NAME_BYTES: usize = 64;
+/// `EIO`, for a failure that has no error number of its own.
+const IO_ERROR: c_int = 5;
 
 /// A link's place in its bond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub(super) struct PhysicalLink {
     pub(super) membership: Membership,
     /// Whether the link was lost, and has not been started since its repair began.
     pub(super) is_under_repair: bool,
+    /// The thread that resets the link while it is detached, until its result has been taken.
+    pub(super) reset_thread: Option<JoinHandle<c_int>>,
     /// Whether the driver counts the drops of all full queues as errors of the first queue.
     hides_losses: bool,
     /// The driver's count of missed frames at the last reading.
@@ -113,6 +118,7 @@ impl PhysicalLink {
             events,
             membership: Membership::Joined,
             is_under_repair: false,
+            reset_thread: None,
             hides_losses: has_driver(id, c"net_ixgbe"),
             missed_before: AtomicU64::new(0),
             missed: AtomicU64::new(0),
@@ -122,6 +128,11 @@ impl PhysicalLink {
     pub(super) fn is_gone(&self) -> bool {
         self.events.was_removed.load(Ordering::Acquire)
             || self.events.lacks_reset.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the link is out of its bond, and a reset may bring it back.
+    pub(super) fn can_rejoin(&self) -> bool {
+        self.membership == Membership::Detached && !self.is_gone()
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -137,6 +148,36 @@ impl PhysicalLink {
 
         // SAFETY: the caller guarantees that the queues are unused.
         let code = unsafe { reset_device(self.id, self.events) };
+        self.reset_outcome(code)
+    }
+
+    /// Begins a [reset](Self::reset) in another thread. The link counts as lost meanwhile, so nothing
+    /// else calls its driver.
+    ///
+    /// # Safety
+    /// See [`Self::reset`].
+    pub(super) unsafe fn begin_reset(&mut self) -> Result<(), DpdkError> {
+        self.is_under_repair = true;
+
+        let (id, events) = (self.id, self.events);
+        let thread = thread::Builder::new().name("holdfast-reset".into()).spawn(move || {
+            // SAFETY: the caller guarantees that the queues are unused.
+            unsafe { reset_device(id, events) }
+        });
+        let thread = thread.map_err(|error| {
+            refused(Errno(error.raw_os_error().unwrap_or(IO_ERROR)), "pthread_create", &self.name)
+        })?;
+        self.reset_thread = Some(thread);
+        Ok(())
+    }
+
+    /// Waits for the reset that [`Self::begin_reset`] began, if there is one, and returns its result.
+    pub(super) fn finish_reset(&mut self) -> Option<Result<bool, DpdkError>> {
+        let code = self.reset_thread.take()?.join().unwrap_or(-IO_ERROR);
+        Some(self.reset_outcome(code))
+    }
+
+    fn reset_outcome(&self, code: c_int) -> Result<bool, DpdkError> {
         if code == NOT_SUPPORTED {
             if !self.is_lost() {
                 return Ok(false);

@@ -6,6 +6,8 @@ use crate::QueuePair;
 use crate::error::{DpdkError, check};
 use holdfast_dpdk_sys as sys;
 use std::sync::Arc;
+use std::task::Poll;
+use std::thread::JoinHandle;
 
 /// The links whose devices are initialized again when a port is reopened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,36 +92,48 @@ impl Port<Started> {
 
     /// Returns whether a link waits for [`Self::rejoin_links`].
     pub fn has_detached_links(&self) -> bool {
-        self.state.links.iter().any(|it| it.membership == Membership::Detached && !it.is_gone())
+        self.state.links.iter().any(|link| link.can_rejoin() || link.reset_thread.is_some())
     }
 
     /// Resets the detached links and returns them to the bond, whose other links keep working.
+    /// Call this until it is ready.
+    ///
+    /// A reset can take seconds, in which the bond may need other calls, so it runs in another
+    /// thread. Starting the link there would gain nothing, because the bond is locked meanwhile.
     ///
     /// # Errors
     /// Returns the first refusal of a driver.
-    pub fn rejoin_links(&mut self) -> Result<(), DpdkError> {
-        let bond = self.state.running.id;
-        let mut outcome = Ok(());
-        for link in &mut self.state.links {
-            if link.membership != Membership::Detached || link.is_gone() {
-                continue;
+    pub fn rejoin_links(&mut self) -> Poll<Result<(), DpdkError>> {
+        let Started { running, links, setup } = &mut self.state;
+        if links.iter().all(|link| link.reset_thread.is_none()) {
+            for link in links.iter_mut().filter(|link| link.can_rejoin()) {
+                // SAFETY: no burst reaches a detached link.
+                unsafe { link.begin_reset() }?;
             }
+        }
+        if !links.iter().filter_map(|link| link.reset_thread.as_ref()).all(JoinHandle::is_finished)
+        {
+            return Poll::Pending;
+        }
 
-            // SAFETY: no burst reaches a detached link.
-            let joined = unsafe { link.reset() }.and_then(|_| {
+        let bond = running.id;
+        let mut outcome = Ok(());
+        for link in links {
+            let Some(reset) = link.finish_reset() else { continue };
+            let joined = reset.and_then(|_| {
                 // SAFETY: a bond and a stopped port, which the bond starts before it uses it.
                 let code = unsafe { sys::holdfast_bond_attach(bond, link.id) };
                 check(code, "rte_eth_bond_member_add", &link.name)
             });
             if joined.is_ok() {
                 // Any refusal was reported when the port started.
-                drivers::adapt(link.id, &self.state.setup.filters.vlans);
+                drivers::adapt(link.id, &setup.filters.vlans);
                 link.membership = Membership::Joined;
                 link.is_under_repair = false;
             }
             outcome = outcome.and(joined);
         }
-        outcome
+        Poll::Ready(outcome)
     }
 
     /// Checks that no queue pair exists.

@@ -3,11 +3,13 @@
 use crate::common::{TIMEOUT, TestPlan, TestSetup};
 use crate::{change_settings, start_first_wrapped, start_with_bond};
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::mock_nic::{Fault, MockNic};
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::mock_nic::{Fault, MockNic, Quirk};
 use holdfast_testbed::process::Process;
 
 const OUTSIDE: &str = "net_af_packet0";
 const INSIDE: &str = "net_af_packet1";
+const BOND: &str = "net_bonding0";
 /// The link that a bond uses at first.
 const PRIMARY: &str = "net_tap0";
 const BACKUP: &str = "net_tap1";
@@ -25,10 +27,13 @@ fn serve_through_first(setup: &mut TestSetup) -> Result<(), TestbedError> {
 }
 
 /// Starts a cluster whose first member has a bond on the mock NIC. The process is the bond's hub.
-fn bonded_cluster() -> Result<(TestSetup, MockNic, Process), TestbedError> {
+fn bonded_cluster(
+    prepare: impl Fn(&Cluster, &MockNic) -> Result<(), TestbedError>,
+) -> Result<(TestSetup, MockNic, Process), TestbedError> {
     let mut parts = None;
     let setup = TestPlan::default().build_with(|cluster, testbed| {
         let nic = MockNic::build(&testbed.dir("nic"))?;
+        prepare(cluster, &nic)?;
         let hub = start_with_bond(cluster, testbed, &nic.wrapper())?;
         parts = Some((nic, hub));
         Ok(())
@@ -68,7 +73,7 @@ fn dead_queues_and_resets_are_repaired_without_a_restart_on_the_owner_and_on_a_s
 
 #[test]
 fn bond_keeps_serving_while_a_link_is_reset_and_any_member_names_a_lost_link() {
-    let (mut setup, nic, _hub) = bonded_cluster().unwrap();
+    let (mut setup, nic, _hub) = bonded_cluster(|_, _| Ok(())).unwrap();
     serve_through_first(&mut setup).unwrap();
     let owner = setup.owner();
     assert_eq!(owner.0, 1);
@@ -88,7 +93,7 @@ fn bond_keeps_serving_while_a_link_is_reset_and_any_member_names_a_lost_link() {
 
 #[test]
 fn link_that_is_reset_again_during_its_repair_is_repaired_again() {
-    let (mut setup, nic, _hub) = bonded_cluster().unwrap();
+    let (mut setup, nic, _hub) = bonded_cluster(|_, _| Ok(())).unwrap();
     setup.cluster.wait_until_warm(TIMEOUT).unwrap();
 
     // Nothing but the event shows a fault of the backup link. It recurs while the link starts.
@@ -99,4 +104,27 @@ fn link_that_is_reset_again_during_its_repair_is_repaired_again() {
     setup.wait_for("the second repair", |it| {
         nic.starts(BACKUP) >= 3 && !status_has(it, "bond_degraded")
     });
+}
+
+#[test]
+fn new_owner_gets_its_virtual_mac_filter_while_a_link_of_its_bond_is_being_reset() {
+    let prepare = |cluster: &Cluster, nic: &MockNic| {
+        // A bond needs filters if one of its links is a virtual function.
+        nic.set_quirk(BACKUP, Quirk::IntelVf)?;
+        nic.set_quirk(BACKUP, Quirk::HangsInReset)?;
+        let virtual_mac = "[addresses]\nvirtual_router_id = 51\n";
+        cluster.change_settings(|text| text.replace("[addresses]\n", virtual_mac))
+    };
+    let (mut setup, nic, _hub) = bonded_cluster(prepare).unwrap();
+    let owner = setup.cluster.wait_until_warm(TIMEOUT).unwrap();
+    setup.ask_to_hand_over(owner, 2);
+
+    nic.inject(BACKUP, Fault::Reset).unwrap();
+    setup.wait_for("the reset", |_| nic.resets(BACKUP) == 1);
+    let filters = nic.added_filters(BOND);
+    setup.ask_to_hand_over(2, 1);
+    setup.wait_for("the filter", |_| nic.added_filters(BOND) > filters);
+
+    nic.finish_reset(BACKUP).unwrap();
+    setup.wait_for("the link's return", |_| nic.starts(BACKUP) == 2);
 }
