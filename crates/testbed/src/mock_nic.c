@@ -8,7 +8,8 @@
  * These files get a line with the port's name:
  *   starts     for each start
  *   resets     when its driver begins a reset
- *   filters    for each unicast filter that is added */
+ *   filters    for each unicast filter that is added
+ *   misuses    for each reset during which the port is polled */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
@@ -16,6 +17,7 @@
 #include <pthread.h>
 #include <rte_ethdev.h>
 #include <rte_flow.h>
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -55,6 +57,8 @@ static struct port {
 	eth_tx_burst_t real_tx;
 	void *handles[QUEUES_MAX];
 	bool has_started, may_filter_vlans;
+	/* Whether a reset runs, and no poll has been recorded for it yet. */
+	_Atomic bool forbids_polls;
 	_Atomic uint64_t missed;
 	struct state now;
 } ports[RTE_MAX_ETHPORTS];
@@ -196,6 +200,10 @@ static uint16_t receive(void *handle, struct rte_mbuf **frames, uint16_t room)
 	struct queue *queue = handle;
 	struct port *port = queue->port;
 	unsigned count = port->real_rx(queue->real_rx, frames, room);
+
+	/* A real driver frees its queues in a reset. */
+	if (atomic_exchange(&port->forbids_polls, false))
+		record(port - ports, "misuses");
 
 	pthread_mutex_lock(&port->lock);
 	for (unsigned at = 0; at < count; at++) {
@@ -348,9 +356,11 @@ int rte_eth_dev_start(uint16_t id)
 
 int rte_eth_dev_reset(uint16_t id)
 {
+	ports[id].forbids_polls = true;
 	record(id, "resets");
 	while (quirk(id, "hangs-in-reset"))
 		usleep(FILE_POLL_US);
+	ports[id].forbids_polls = false;
 
 	/* The watchdog of iavf also reports a reset that the driver itself has asked for. */
 	raise_event(id, RTE_ETH_EVENT_INTR_RESET);

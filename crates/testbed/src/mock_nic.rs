@@ -179,6 +179,11 @@ impl MockNic {
         self.count("filters", port)
     }
 
+    /// Returns whether a port was polled while its driver was resetting it.
+    pub fn was_polled_during_reset(&self, port: &str) -> bool {
+        self.count("misuses", port) > 0
+    }
+
     fn count(&self, list: &str, port: &str) -> usize {
         let lines = fs::read_to_string(self.dir.join(list)).unwrap_or_default();
         lines.lines().filter(|line| *line == port).count()

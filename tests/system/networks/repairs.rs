@@ -128,3 +128,21 @@ fn new_owner_gets_its_virtual_mac_filter_while_a_link_of_its_bond_is_being_reset
     nic.finish_reset(BACKUP).unwrap();
     setup.wait_for("the link's return", |_| nic.starts(BACKUP) == 2);
 }
+
+#[test]
+fn workers_do_not_poll_a_link_during_its_reset_when_the_bond_loses_its_other_link() {
+    let (mut setup, nic, _hub) =
+        bonded_cluster(|_, nic| nic.set_quirk(PRIMARY, Quirk::HangsInReset)).unwrap();
+    serve_through_first(&mut setup).unwrap();
+
+    nic.inject(PRIMARY, Fault::Reset).unwrap();
+    setup.wait_for("the reset", |_| nic.resets(PRIMARY) == 1);
+
+    // Without a link that is up, DPDK falls back to the link that the bond prefers.
+    nic.inject(BACKUP, Fault::LinkDown).unwrap();
+    setup.wait_for_new_owner(1);
+    setup.expect_traffic();
+
+    assert!(!nic.was_polled_during_reset(PRIMARY));
+    nic.finish_reset(PRIMARY).unwrap();
+}
