@@ -464,12 +464,9 @@ impl WorkerSet {
             }
         };
         let sample = Sample {
-            is_link_up: self.link_up(side),
             // Drivers refill their receive rings in bursts.
             is_pool_empty: free_buffers < BURST,
-            // A kernel that keeps a ring's slot may drop every later frame, which only this shows.
-            port: snapshot.statistics,
-            workers: self.counters().map(counts).collect(),
+            ..Sample::new(snapshot, self.counters().map(counts).collect())
         };
         self.queue_watches[side.index()].fault(now, sample).is_some()
             || has_stopped_ring == Some(true)

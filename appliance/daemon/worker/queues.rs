@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::port_monitor::PortSnapshot;
 use holdfast_dpdk_wrap::PortStatistics;
 use holdfast_packet::Nanos;
 
@@ -46,6 +47,18 @@ pub(super) struct Sample {
     pub(super) is_pool_empty: bool,
     pub(super) port: PortStatistics,
     pub(super) workers: Vec<QueueCounts>,
+}
+
+impl Sample {
+    /// Returns the sample of a port whose buffer pool is not empty.
+    ///
+    /// The losses of packet rings count too. A kernel that keeps the slot of a frame that it cannot
+    /// describe drops every later frame, and nothing else shows that. A corrected kernel counts
+    /// such frames as lost as well, so a series of them makes an idle ring look dead.
+    pub(super) const fn new(snapshot: &PortSnapshot, workers: Vec<QueueCounts>) -> Self {
+        let (is_link_up, port) = (snapshot.link.is_up, snapshot.statistics);
+        Self { is_link_up, is_pool_empty: false, port, workers }
+    }
 }
 
 /// The detector of dead receive and transmit queues on one port.

@@ -164,6 +164,9 @@ impl PacketRing {
 ///
 /// Some kernels keep the slot of a frame that they cannot describe, and fill the following ones. The
 /// reader then finds nothing although a frame waits. Neither idleness nor overload looks like that.
+///
+/// Other kernels, such as 6.1.170, keep the slot and drop every later frame. This observer takes such
+/// a ring for idle, and only the socket's losses show the fault.
 #[derive(Debug)]
 pub struct RingWatch {
     socket: OwnedFd,

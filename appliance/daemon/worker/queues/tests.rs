@@ -65,6 +65,20 @@ fn a_receive_queue_that_delivers_nothing_while_the_port_loses_frames_is_dead() {
 }
 
 #[test]
+fn packet_ring_that_looks_empty_and_loses_every_frame_is_dead() {
+    let mut port = Port::new();
+    let mut snapshot = PortSnapshot::default();
+    snapshot.link.is_up = true;
+    snapshot.has_stopped_ring = Some(false);
+
+    let verdicts = [(); 3].map(|()| {
+        snapshot.statistics.rx_missed += 1;
+        port.step(|sample| *sample = Sample::new(&snapshot, sample.workers.clone()))
+    });
+    assert_eq!(verdicts, [None, None, Some(0)]);
+}
+
+#[test]
 fn per_queue_counters_show_a_dead_receive_queue_beside_a_busy_worker() {
     let lose = |sample: &mut Sample| {
         sample.port.rx_missed += 9;
