@@ -1,6 +1,6 @@
 //! Lends unused NICs to a test, and then puts the machine back as it was.
 //!
-//! The previous state is recorded before each change, so a preparation that fails halfway is undone
+//! The previous state is recorded with each change, so a preparation that fails halfway is undone
 //! too.
 
 mod interfaces;
@@ -21,6 +21,9 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
+/// The kernel's list of loaded modules, which begins with the latest one.
+const MODULES: &str = "proc/modules";
+
 /// Ports that nothing uses, and the changes that were made for them.
 #[derive(Debug)]
 pub(in crate::cli) struct Loan<'a> {
@@ -37,7 +40,7 @@ pub(in crate::cli) struct Loan<'a> {
 #[derive(Debug)]
 enum Previous {
     /// The module was not loaded.
-    Unloaded(&'static str),
+    Unloaded(String),
     Contents {
         file: PathBuf,
         text: String,
@@ -100,14 +103,17 @@ impl<'a> Loan<'a> {
 
     /// Prepares the NICs for a DPDK process of `user`. Call [`Self::end`] even if this fails.
     pub(in crate::cli) fn begin(&mut self, user: User) -> Result<(), HostError> {
-        // This module is loaded together with vfio-pci, but is not removed with it.
-        if !self.nics.is_empty() {
-            self.previous.extend(Previous::before(&Step::Load("vfio_iommu_type1"), self.root));
-        }
-
         for step in &self.steps {
-            self.previous.extend(Previous::before(step, self.root));
-            step.take(self.root)?;
+            if matches!(step, Step::Load(_)) {
+                // Even a failed `modprobe` may have loaded some of the module's dependencies.
+                let modules = loaded_modules(self.root);
+                let outcome = step.take(self.root);
+                self.previous.extend(Previous::of_modules_added_to(&modules, self.root));
+                outcome?;
+            } else {
+                self.previous.extend(Previous::before(step, self.root));
+                step.take(self.root)?;
+            }
         }
 
         for file in self.nics.iter().flat_map(|nic| users::vfio_files(self.root, nic)) {
@@ -133,11 +139,8 @@ impl Previous {
     /// Returns the state that a step is about to change.
     fn before(step: &Step, root: &Path) -> Option<Self> {
         let file = match step {
-            Step::Load(module) => {
-                return (!nics::is_loaded(root, module)).then_some(Self::Unloaded(module));
-            }
             Step::Write { file, .. } => file,
-            Step::Configure { .. } => return None,
+            Step::Load(_) | Step::Configure { .. } => return None,
         };
 
         // The files that unbind and probe are unreadable. They follow `driver_override`, whose
@@ -154,10 +157,17 @@ impl Previous {
         })
     }
 
+    /// Returns a record for each loaded module that `before` lacks, in the order of loading.
+    fn of_modules_added_to(before: &[String], root: &Path) -> Vec<Self> {
+        let added = loaded_modules(root).into_iter().filter(|module| !before.contains(module));
+        added.map(Self::Unloaded).collect()
+    }
+
     fn restore(&self, root: &Path) -> Result<(), HostError> {
         match self {
             Self::Unloaded(module) if !nics::is_loaded(root, module) => Ok(()),
-            Self::Unloaded(module) => run("modprobe", &["--remove", module]).map(drop),
+            // `modprobe --remove` leaves some dependencies, and removes others that were loaded before.
+            Self::Unloaded(module) => run("rmmod", &[module.as_str()]).map(drop),
             Self::Contents { file, text } => Step::write(file, text).take(root),
             Self::Driver { address, driver, forced } => {
                 let nic = Path::new(DEVICES).join(address);
@@ -180,6 +190,12 @@ impl Previous {
             }),
         }
     }
+}
+
+/// Returns the loaded modules in the order of loading, in which each follows those that it needs.
+fn loaded_modules(root: &Path) -> Vec<String> {
+    let list = fs::read_to_string(root.join(MODULES)).unwrap_or_default();
+    list.lines().rev().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, HostError> {

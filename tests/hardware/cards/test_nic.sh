@@ -13,7 +13,7 @@ state() {
     grep . "$nic/driver_override" "$interface/mtu" "$interface/flags" "$interface/address"
   done
   cat /proc/sys/vm/nr_hugepages
-  find /sys/module /run /run/systemd/system -maxdepth 1 -name 'vfio*' -o -name '*test-nic*'
+  find /sys/module /run /run/systemd/system -maxdepth 1 -name 'vfio*' -o -name irqbypass -o -name '*test-nic*'
   systemctl list-units --all --no-legend '*test-nic*'
 }
 

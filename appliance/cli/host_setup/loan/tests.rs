@@ -83,6 +83,29 @@ fn preparation_for_a_nic_test_is_undone_if_it_fails_halfway() {
 }
 
 #[test]
+fn nic_test_unloads_exactly_the_modules_that_it_loaded_beginning_with_the_latest() {
+    let machine = Machine::new("ice");
+    let list = |modules: &[&str]| {
+        let lines = modules.iter().map(|module| format!("{module} 16384 0 - Live 0x0\n"));
+        machine.put(MODULES, &lines.collect::<Vec<_>>().concat());
+    };
+    let own = ["irqbypass", "ice"];
+    let added = ["vfio_pci", "vfio_pci_core", "vfio_virqfd", "vfio_iommu_type1", "vfio"];
+
+    list(&own);
+    let before = loaded_modules(machine.0.path());
+    list(&[added.as_slice(), own.as_slice()].concat());
+    let records = Previous::of_modules_added_to(&before, machine.0.path());
+
+    // A loan ends by undoing its records in reverse order.
+    let unloaded = records.iter().rev().filter_map(|record| match record {
+        Previous::Unloaded(module) => Some(module.as_str()),
+        _ => None,
+    });
+    assert_eq!(unloaded.collect::<Vec<_>>(), added);
+}
+
+#[test]
 fn nic_that_a_process_has_opened_is_not_tested() {
     for (driver, file) in [
         ("vfio-pci", "dev/vfio/7"),
