@@ -206,6 +206,15 @@ mod tests {
     }
 
     #[test]
+    fn marks_are_overdue_only_at_a_member_that_has_an_earlier_table_of_their_term() {
+        let link = with_updates(&[0]);
+        let awaited = [version(2), version(1), Version { term: 2, batch: 2 }];
+
+        let due = awaited.map(|awaited| link.repeat_due(awaited, Nanos::ZERO));
+        assert_eq!(due, [Some(Nanos(REPEAT_PAUSE_NS)), None, None]);
+    }
+
+    #[test]
     fn data_is_repeated_only_if_a_new_reply_shows_a_loss_or_a_restart() {
         let after = |serial, process, batch| {
             let mut link = with_updates(&[0, 0, 0]);

@@ -404,3 +404,20 @@ impl Replicator {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_batch_replaces_the_previous_one_at_the_limit_of_unreleased_batches() {
+        let mut owner = Replicator::new(MemberId(0), 0, Vec::new());
+        owner.handle_order(Nanos::ZERO, Order::Read(1));
+        owner.handle_order(Nanos::ZERO, Order::Lead);
+        (0..2 * BATCHES_MAX).for_each(|_| owner.collect(Nanos::ZERO));
+
+        let Role::Leading(lead) = &owner.role else { panic!("the owner does not lead") };
+        let newest = lead.batches.back().map(|batch| batch.number);
+        assert_eq!((lead.batches.len(), newest), (BATCHES_MAX, Some(owner.table.version().batch)));
+    }
+}

@@ -121,6 +121,21 @@ fn packets_wait_for_their_own_horizons_until_marks_replace_those() {
 }
 
 #[test]
+fn packet_waits_until_the_process_that_holds_its_mark_is_registered() {
+    let configuration = Configuration::of_voters([OWNER, STANDBY]);
+    let previous_process = [(STANDBY, 0)].into();
+    let outdated = View { configuration, registered: previous_process, needs_horizons: false };
+    let mut pair = Pair::leading(Order::View(outdated));
+
+    let ticket = pair.receive(1);
+    (0..2).for_each(|_| pair.answer());
+    assert_eq!((pair.standby.mark(SA), pair.passes(ticket)), (1, false));
+
+    pair.order(view(2, false));
+    assert!(pair.passes(ticket));
+}
+
+#[test]
 fn flush_is_reported_only_after_its_own_batch_and_wakes_no_worker() {
     let mut pair = Pair::leading(view(2, false));
     pair.receive(1);
