@@ -240,6 +240,7 @@ impl Sas {
     /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
     pub(crate) fn reload_ike_sas(&mut self, state: &State) {
         self.loading.reload_ike_sas(state);
+        self.unknown_spis.forget_notifications();
     }
 
     /// Returns whether the workers and the IKE engine have loaded all SAs from the replicated

@@ -254,6 +254,14 @@ fn route_refresh_behind_a_backlog_does_not_reset_the_bgp_session() {
     assert_eq!(holdfast_sim::run_bgp(&plan, false).failures, Vec::<String>::new());
 }
 
+/// Regression: a switchover discarded the Delete for a peer's unknown SPI before it was sent. When
+/// the ownership returned, the rate limit withheld the next Delete for ten seconds.
+#[test]
+fn returning_owner_reports_an_unknown_spi_again_at_once() {
+    let plan = Plan::new(3_000_607).keep(&[0, 2, 6, 11, 12, 17, 18, 28]);
+    assert_eq!(holdfast_sim::run_bgp(&plan, false).failures, Vec::<String>::new());
+}
+
 /// Regression: both followers had diverged and waited for a snapshot of entries that the leader
 /// could not commit without them.
 #[test]

@@ -169,6 +169,7 @@ impl Sas {
         let grants = std::mem::take(&mut self.grants);
         let volumes = (std::mem::take(&mut self.volumes), std::mem::take(&mut self.inbound_counts));
         self.accounts = Accounts::default();
+        self.unknown_spis.forget_notifications();
         (self.exemptions, self.ambiguous) = Default::default();
         let renewals = std::mem::take(&mut self.renewals);
         let sessions = std::mem::take(&mut self.sessions);

@@ -60,6 +60,12 @@ impl UnknownSpis {
         self.gone.get(&spi).copied()
     }
 
+    /// Resets the rate limit after the IKE engine has lost its queued requests. A notification that
+    /// was among them must not delay the next one.
+    pub(super) fn forget_notifications(&mut self) {
+        self.notified.clear();
+    }
+
     /// Returns whether the rate limit allows notifying a peer of an unknown SPI now, and if so
     /// counts the notification.
     fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
