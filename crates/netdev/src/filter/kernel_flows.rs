@@ -30,6 +30,10 @@ const SPI_KEY: i16 = UDP_OFFSET - 16;
 const KEY_ESP_SPI: i16 = SPI_KEY + 4;
 const KEY_IKE_SPI: i16 = SPI_KEY + 8;
 
+/// The length field of a UDP header at [`PAYLOAD`], and its value in a NAT keepalive.
+const UDP_LENGTH: i16 = PAYLOAD + 4;
+const KEEPALIVE_LEN: u16 = 9;
+
 /// The front of an IKE header (RFC 7296, 3.1).
 const INITIATOR_SPI: i16 = PAYLOAD;
 const RESPONDER_SPI: i16 = PAYLOAD + 8;
@@ -133,6 +137,11 @@ impl Filter {
         code.jump_if(R0, Equal, 0, "own SA");
 
         code.put(SPI_KEY, SPI_KEY_BITS.cast_signed()).put(KEY_IKE_SPI, 0);
+
+        // A NAT keepalive has no SPI, but the padding of its frame would be read as one.
+        read_or(code, PAYLOAD, udp::HEADER_LEN as i32, "other SA");
+        code.load(R0, U16, Stack, UDP_LENGTH).jump_if(R0, Equal, wire(KEEPALIVE_LEN), "other SA");
+
         code.apply(OFFSET, Add, udp::HEADER_LEN as i32);
         code.jump_if(VERDICT, Equal, Verdict::Ike as i32, "ike");
         read_or(code, PAYLOAD, SPI_LEN, "other SA");
