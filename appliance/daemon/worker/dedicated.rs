@@ -54,7 +54,9 @@ impl DedicatedPort {
     }
 
     pub(super) fn review_links(&mut self, now: Nanos, users: &PortUsers) -> LinkState {
-        if self.is_usable() {
+        // A link that returns from its reset can replace one that was lost in the meantime.
+        let awaits_link = !self.has_failed && self.port.is_rejoining_links();
+        if self.is_usable() || awaits_link {
             self.repair_bond(now, users);
         }
 

@@ -18,6 +18,9 @@ const NAME_BYTES: usize = 64;
 /// `EIO`, for a failure that has no error number of its own.
 const IO_ERROR: c_int = 5;
 
+/// The number of queues above which iavf resets its device whenever it is configured.
+const IAVF_QUEUES_WITHOUT_RESET: u16 = 16;
+
 /// A link's place in its bond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Membership {
@@ -175,6 +178,15 @@ impl PhysicalLink {
     pub(super) fn finish_reset(&mut self) -> Option<Result<bool, DpdkError>> {
         let code = self.reset_thread.take()?.join().unwrap_or(-IO_ERROR);
         Some(self.reset_outcome(code))
+    }
+
+    /// Notes that the link has been configured with this number of queues, and started.
+    pub(super) fn end_repair(&mut self, queues: u16) {
+        // The event is then the driver's own, and would repeat the repair for ever.
+        if queues > IAVF_QUEUES_WITHOUT_RESET && has_driver(self.id, c"net_iavf") {
+            self.events.was_reset.store(false, Ordering::Release);
+        }
+        self.is_under_repair = false;
     }
 
     fn reset_outcome(&self, code: c_int) -> Result<bool, DpdkError> {

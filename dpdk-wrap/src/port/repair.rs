@@ -1,6 +1,6 @@
 //! Starts a port, or one link of a bond, again. Every call here can block for seconds.
 
-use super::links::Membership;
+use super::links::{Membership, PhysicalLink};
 use super::{Port, Running, Started, drivers};
 use crate::QueuePair;
 use crate::error::{DpdkError, check};
@@ -49,7 +49,7 @@ impl Port<Started> {
         // SAFETY: an open, configured port.
         check(unsafe { sys::rte_eth_dev_start(device.id) }, "rte_eth_dev_start", &device.name)?;
         for link in links.iter_mut().filter(|link| link.membership == Membership::Joined) {
-            link.is_under_repair = false;
+            link.end_repair(setup.options.queues);
         }
 
         let outcome = device.receive(setup.filters.clone(), setup.options.promiscuous);
@@ -92,7 +92,12 @@ impl Port<Started> {
 
     /// Returns whether a link waits for [`Self::rejoin_links`].
     pub fn has_detached_links(&self) -> bool {
-        self.state.links.iter().any(|link| link.can_rejoin() || link.reset_thread.is_some())
+        self.is_rejoining_links() || self.state.links.iter().any(PhysicalLink::can_rejoin)
+    }
+
+    /// Returns whether [`Self::rejoin_links`] has begun a reset and is not ready yet.
+    pub fn is_rejoining_links(&self) -> bool {
+        self.state.links.iter().any(|link| link.reset_thread.is_some())
     }
 
     /// Resets the detached links and returns them to the bond, whose other links keep working.
@@ -129,7 +134,7 @@ impl Port<Started> {
                 // Any refusal was reported when the port started.
                 drivers::adapt(link.id, &setup.filters.vlans);
                 link.membership = Membership::Joined;
-                link.is_under_repair = false;
+                link.end_repair(setup.options.queues);
             }
             outcome = outcome.and(joined);
         }

@@ -107,6 +107,25 @@ fn link_that_is_reset_again_during_its_repair_is_repaired_again() {
 }
 
 #[test]
+fn link_returns_from_its_reset_although_the_other_link_was_lost_meanwhile() {
+    let prepare = |_: &Cluster, nic: &MockNic| {
+        nic.set_quirk(PRIMARY, Quirk::HangsInReset)?;
+        nic.set_quirk(BACKUP, Quirk::HangsInReset)
+    };
+    let (mut setup, nic, _hub) = bonded_cluster(prepare).unwrap();
+    setup.cluster.wait_until_warm(TIMEOUT).unwrap();
+
+    nic.inject(PRIMARY, Fault::Reset).unwrap();
+    setup.wait_for("the reset", |_| nic.resets(PRIMARY) == 1);
+    nic.inject(BACKUP, Fault::Reset).unwrap();
+    nic.finish_reset(PRIMARY).unwrap();
+    setup.wait_for("the first link's return", |_| nic.starts(PRIMARY) == 2);
+
+    nic.finish_reset(BACKUP).unwrap();
+    setup.wait_for("the second link's return", |_| nic.starts(BACKUP) == 2);
+}
+
+#[test]
 fn new_owner_gets_its_virtual_mac_filter_while_a_link_of_its_bond_is_being_reset() {
     let prepare = |cluster: &Cluster, nic: &MockNic| {
         // A bond needs filters if one of its links is a virtual function.
