@@ -9,11 +9,18 @@ use crate::daemon::{settings, start, worker};
 use clap::{CommandFactory, FromArgMatches};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 /// Runs the member that the command line names. Without `workers`, it must be a witness.
-#[must_use]
-pub fn main(workers: Option<worker::Start>) -> ExitCode {
+pub fn main(workers: Option<worker::Start>) -> ! {
+    let code = run(workers);
+
+    // The exit handlers of OpenSSL and DPDK free memory that the remaining threads may still use.
+    signal_hook::low_level::exit(code.into())
+}
+
+/// Returns the exit code, after the log has been written.
+fn run(workers: Option<worker::Start>) -> u8 {
     disable_malloc_fastbins();
     let arguments = parse_arguments(workers.is_some());
     if !arguments.core_dumps
@@ -44,7 +51,7 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
     let restarts_itself = !descriptor_store::exists() && rustix::process::geteuid().is_root();
     let cpus = sched_getaffinity(None).ok();
     match start::run(config, &arguments.config, log.control.clone(), workers) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => 0,
         // DPDK can start only once in a program.
         Err(start::DaemonError::Workers(error))
             if matches!(error.downcast_ref(), Some(worker::WorkerError::HugepagesLost)) =>
@@ -62,7 +69,7 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
         Err(error) => {
             log::error!("{error}");
             log.write_raw_line(&format!("holdfastd: {error}"));
-            ExitCode::from(if error.is_permanent() { arguments.final_code } else { FAILURE })
+            if error.is_permanent() { arguments.final_code } else { FAILURE }
         }
     }
 }
@@ -77,7 +84,7 @@ fn parse_arguments(has_dpdk: bool) -> DaemonArguments {
 }
 
 /// Replaces this process with a new daemon that has further environment variables.
-fn start_again(cpus: Option<CpuSet>, variables: &[(&str, &str)]) -> ExitCode {
+fn start_again(cpus: Option<CpuSet>, variables: &[(&str, &str)]) -> u8 {
     // DPDK's memory would stay open, and this thread has left the workers' CPUs.
     let _best_effort = (close_descriptors_on_exec(), cpus.map(|it| sched_setaffinity(None, &it)));
     let mut words = std::env::args_os();
@@ -88,7 +95,7 @@ fn start_again(cpus: Option<CpuSet>, variables: &[(&str, &str)]) -> ExitCode {
 }
 
 /// Prints the error to standard error and returns `code` as the exit code.
-fn exit_with_error(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
+fn exit_with_error(error: &dyn std::fmt::Display, code: u8) -> u8 {
     eprintln!("holdfastd: {error}");
-    ExitCode::from(code)
+    code
 }
