@@ -9,6 +9,7 @@ use holdfast_dpdk_sys as sys;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 /// The limit on the links of a bond, which is DPDK's default limit on all ports.
@@ -47,7 +48,7 @@ pub(super) struct PhysicalLink {
     events: &'static Events,
     pub(super) membership: Membership,
     /// Whether the link was lost, and has not been started since its repair began.
-    pub(super) is_under_repair: bool,
+    is_under_repair: bool,
     /// The thread that resets the link while it is detached, until its result has been taken.
     pub(super) reset_thread: Option<JoinHandle<c_int>>,
     /// Whether the driver counts the drops of all full queues as errors of the first queue.
@@ -77,6 +78,11 @@ pub(super) fn has_driver(id: u16, name: &CStr) -> bool {
 /// # Safety
 /// See [`PhysicalLink::reset`].
 unsafe fn reset_device(id: u16, events: &Events) -> c_int {
+    // A NIC resets all its virtual functions at once. Their iavf ports share one event thread, which
+    // their resets stop and start without a lock.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+
     // SAFETY: the caller guarantees that the queues are unused.
     let code = unsafe { sys::rte_eth_dev_reset(id) };
 
