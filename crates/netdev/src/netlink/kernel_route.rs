@@ -19,6 +19,9 @@ const RTAX_MTU: u16 = 2;
 const RTNH_F_DEAD: u8 = 1;
 const RTNH_F_LINKDOWN: u8 = 16;
 
+/// The number of times that routes are read while their nexthop objects keep disappearing.
+const READINGS_MAX: usize = 3;
+
 /// A route as the kernel reports it. A multipath route appears once for each next hop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelRoute {
@@ -141,14 +144,13 @@ impl KernelRoute {
 
     /// Returns the routes of one address family that have the attributes in `filter`.
     pub(crate) fn dump(family: i32, filter: &[(u16, &[u8])]) -> io::Result<Vec<Self>> {
-        let entries = match exchange(&message(libc::RTM_GETROUTE, DUMP, &head(family, 0), filter)) {
+        let request = message(libc::RTM_GETROUTE, DUMP, &head(family, 0), filter);
+        let read_routes = || match exchange(&request) {
             // A table exists only from its first use on.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            other => other?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            other => other,
         };
-
-        let needs_objects = entries.iter().any(|it| unresolved_object(it).is_some());
-        let objects = needs_objects.then(NextHops::read).transpose()?;
+        let (entries, objects) = with_objects(read_routes, NextHops::read)?;
 
         let mut routes = Vec::new();
         for entry in &entries {
@@ -159,18 +161,13 @@ impl KernelRoute {
             }
 
             let Some(route) = Self::parse(entry) else { continue };
-            if let Some(objects) = &objects
-                && let Some(id) = unresolved_object(entry)
-            {
-                // An object that has just been removed has no hops, and its routes are gone too.
+            if let Some(id) = unresolved_object(entry) {
                 let hops = objects.resolve(id);
                 routes.extend(hops.iter().map(|hop| route.through(hop, hops.len() > 1)));
-                continue;
-            }
-
-            match attribute(entry, HEAD_LEN, libc::RTA_MULTIPATH) {
-                Some(hops) => routes.extend(route.through_each(hops)),
-                None => routes.push(route),
+            } else if let Some(listed) = attribute(entry, HEAD_LEN, libc::RTA_MULTIPATH) {
+                routes.extend(listed_hops(listed).map(|hop| route.through(&hop, true)));
+            } else {
+                routes.push(route);
             }
         }
         Ok(routes)
@@ -200,27 +197,42 @@ impl KernelRoute {
         })
     }
 
-    /// Returns a copy of the route with the next hop of a nexthop object.
+    /// Returns a copy of the route with one of its next hops.
     const fn through(self, hop: &Hop, is_multipath: bool) -> Self {
         let Hop { interface, router, flags } = *hop;
         Self { interface, router, is_down: is_down(flags), is_multipath, ..self }
     }
+}
 
-    /// Returns a copy of a multipath route for each of its next `hops`.
-    fn through_each(self, mut hops: &[u8]) -> impl Iterator<Item = Self> {
-        std::iter::from_fn(move || {
-            let (hop, rest) = hops.split_at_checked(usize::from(half_at(hops, 0)).max(HOP_LEN))?;
-            hops = rest;
+/// Reads routes, and the nexthop objects to which they refer.
+///
+/// A routing daemon may move a route to a new object and remove the old one between the two readings.
+/// Both are then repeated, so that the route does not seem to be gone.
+fn with_objects(
+    mut read_routes: impl FnMut() -> io::Result<Vec<Vec<u8>>>,
+    mut read_objects: impl FnMut() -> io::Result<NextHops>,
+) -> io::Result<(Vec<Vec<u8>>, NextHops)> {
+    let mut readings = 0;
+    loop {
+        let entries = read_routes()?;
+        let ids: Vec<u32> = entries.iter().filter_map(|entry| unresolved_object(entry)).collect();
+        let objects = if ids.is_empty() { NextHops::default() } else { read_objects()? };
 
-            Some(Self {
-                interface: word_at(hop, 4),
-                router: router(hop, HOP_LEN),
-                is_down: is_down(*hop.get(2)?),
-                is_multipath: true,
-                ..self
-            })
-        })
+        readings += 1;
+        if readings == READINGS_MAX || ids.iter().all(|id| !objects.resolve(*id).is_empty()) {
+            return Ok((entries, objects));
+        }
     }
+}
+
+/// Returns the next hops in a route's `RTA_MULTIPATH` attribute.
+fn listed_hops(mut hops: &[u8]) -> impl Iterator<Item = Hop> {
+    std::iter::from_fn(move || {
+        let (hop, rest) = hops.split_at_checked(usize::from(half_at(hops, 0)).max(HOP_LEN))?;
+        hops = rest;
+
+        Some(Hop { interface: word_at(hop, 4), router: router(hop, HOP_LEN), flags: *hop.get(2)? })
+    })
 }
 
 const fn head(family: i32, length: u8) -> [u8; HEAD_LEN] {
@@ -243,4 +255,32 @@ fn router(entry: &[u8], head_len: usize) -> Option<IpAddr> {
     // The address of another family follows that family's number.
     let of_other_family = || attribute(entry, head_len, RTA_VIA)?.get(2..);
     ip_address(attribute(entry, head_len, libc::RTA_GATEWAY).or_else(of_other_family)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::encode;
+    use super::super::next_hops::{HEAD_LEN as OBJECT_HEAD_LEN, NHA_ID};
+    use super::*;
+
+    fn entry(head_len: usize, attribute: u16, id: u32) -> Vec<u8> {
+        [vec![0; head_len], encode(&[(attribute, &id.to_ne_bytes()[..])])].concat()
+    }
+
+    /// Returns the last reading of a route that uses each of `ids` in turn, while only object 2 exists.
+    fn last_read(ids: &[u32]) -> Option<u32> {
+        let mut ids = ids.iter();
+        let routes = || Ok(vec![entry(HEAD_LEN, RTA_NH_ID, *ids.next().unwrap())]);
+        let objects = || Ok(NextHops::of(vec![entry(OBJECT_HEAD_LEN, NHA_ID, 2)]));
+
+        let (entries, _) = with_objects(routes, objects).unwrap();
+        unresolved_object(&entries[0])
+    }
+
+    #[test]
+    fn route_whose_object_was_just_removed_is_read_again_a_limited_number_of_times() {
+        assert_eq!(last_read(&[2]), Some(2));
+        assert_eq!(last_read(&[1, 2]), Some(2));
+        assert_eq!(last_read(&[1; READINGS_MAX]), Some(1));
+    }
 }

@@ -9,17 +9,17 @@ use std::io;
 use std::net::IpAddr;
 
 /// The lengths of `nhmsg` and `nexthop_grp`.
-const HEAD_LEN: usize = 8;
+pub(super) const HEAD_LEN: usize = 8;
 const GROUP_ENTRY_LEN: usize = 8;
 
 /// The constants of `linux/rtnetlink.h` and `linux/nexthop.h`.
 const RTM_GETNEXTHOP: u16 = 106;
-const NHA_ID: u16 = 1;
+pub(super) const NHA_ID: u16 = 1;
 const NHA_GROUP: u16 = 2;
 const NHA_OIF: u16 = 5;
 const NHA_GATEWAY: u16 = 6;
 
-/// A nexthop object that is not a group.
+/// A next hop of a multipath route, or a nexthop object that is not a group.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Hop {
     /// The interface's index, or 0 for a blackhole.
@@ -30,13 +30,16 @@ pub(super) struct Hop {
 }
 
 /// The kernel's descriptions of all nexthop objects, by their IDs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct NextHops(BTreeMap<u32, Vec<u8>>);
 
 impl NextHops {
     pub(super) fn read() -> io::Result<Self> {
-        let entries = exchange(&message(RTM_GETNEXTHOP, DUMP, &[0; HEAD_LEN], &[]))?;
-        Ok(Self(entries.into_iter().map(|it| (number(&it, NHA_ID), it)).collect()))
+        exchange(&message(RTM_GETNEXTHOP, DUMP, &[0; HEAD_LEN], &[])).map(Self::of)
+    }
+
+    pub(super) fn of(entries: Vec<Vec<u8>>) -> Self {
+        Self(entries.into_iter().map(|it| (number(&it, NHA_ID), it)).collect())
     }
 
     /// Returns the object `id`, or its members if it is a group. Groups cannot be nested.
