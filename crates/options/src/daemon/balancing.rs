@@ -194,7 +194,8 @@ section! {
         change: Immediate;
 
     /// Resets the connections of an unhealthy target: at once if another target is healthy, and
-    /// otherwise after `grace_period_s`, but never while the service is failing open.
+    /// otherwise after `grace_period_s`, but never while the service is failing open. Targets that
+    /// failed together get 5 s to recover together.
     RESET_ON_FAILURE => name: "reset_on_failure", aliases: &[], kind: Boolean, values: "",
         default: Flag(false), level: Since(33), content: Public, access: Neutral, change: Immediate;
 
