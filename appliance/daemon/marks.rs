@@ -10,6 +10,8 @@
 //!
 //! Under load, a timer starts each batch, and the workers make no system calls. They wake the thread
 //! only after a pause between batches has ended without packets.
+//!
+//! The thread outranks the controller, so it tells the replicator its CPU time, and keeps to a share.
 
 mod connections;
 
@@ -22,6 +24,7 @@ use connections::{Connections, Route};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 use holdfast_cluster::MemberId;
 use holdfast_marks::{Order, Output, Replicator, Report};
+use holdfast_packet::Nanos;
 use mio::{Events, Poll, Token, Waker};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -97,6 +100,7 @@ impl MarksThread {
             connections: Connections::default(),
             workers,
             is_armed: true,
+            cpu_time: Nanos::ZERO,
             tasks: task_queue,
             reports: report_queue,
             wake_controller: Box::new(wake_controller),
@@ -157,6 +161,8 @@ struct Runner {
     workers: Vec<GateSignals>,
     /// Whether a worker may wake the thread.
     is_armed: bool,
+    /// The thread's CPU time at the end of the last turn.
+    cpu_time: Nanos,
     tasks: Receiver<Task>,
     reports: Sender<(u64, Report)>,
     wake_controller: Box<dyn Fn() + Send>,
@@ -166,6 +172,7 @@ impl Runner {
     fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
+            self.keep_to_budget();
             self.wait(&mut events)?;
             for event in &events {
                 match event.token() {
@@ -197,6 +204,17 @@ impl Runner {
             self.execute_outputs(None)?;
             self.connections.handle_timeout(now);
             self.connections.flush();
+        }
+    }
+
+    /// Reports the CPU time of the last turn, and rests if a follower has used more than its share.
+    fn keep_to_budget(&mut self) {
+        let (now, cpu_time) = (clock::now(), clock::thread_cpu_time());
+        let previous = mem::replace(&mut self.cpu_time, cpu_time);
+        self.replicator.note_work(now, cpu_time.since(previous));
+
+        if let Some(end) = self.replicator.rest_end().filter(|end| *end > now) {
+            thread::sleep(Duration::from_nanos(end.since(now)));
         }
     }
 

@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = HEALING;
+pub const LEVEL: u32 = SCALE;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -64,6 +64,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
             "HTTPS checks, more options for checks and services, shared target ports, NAT ports for each site, replicated connection states",
         ),
         (HEALING, "a spare connection between members, reports of their failed connections"),
+        (SCALE, "less traffic between the members under load"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -211,3 +212,6 @@ pub const SERVERS: u32 = 33;
 /// The cluster feature level that introduces a spare connection between members, reports of their
 /// failed connections, and the term in which a new cluster was created.
 pub const HEALING: u32 = 34;
+
+/// The cluster feature level from which marks are replicated as increments.
+pub const SCALE: u32 = 35;

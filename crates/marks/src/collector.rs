@@ -104,11 +104,8 @@ mod tests {
     fn full_table_releases_no_packet_until_the_next_term() {
         let mut table = Table::default();
         let changes = vec![Change { slot: SLOTS_MAX - 1, sa: Some(SaId(1)), mark: 1 }];
-        table.apply(Delta {
-            base: Version::default(),
-            version: Version { term: 1, batch: 1 },
-            changes,
-        });
+        let version = Version { term: 1, batch: 1 };
+        table.apply(Delta { version, changes, ..Delta::default() });
 
         let (mut collector, cells) = one_worker();
         cells.queue_packet(0, SaId(2), 1);

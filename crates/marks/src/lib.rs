@@ -23,6 +23,9 @@
 //! 4. A joint configuration needs both majorities, and ends only after a batch that was collected
 //!    during it has been released.
 //!
+//! An update carries the amounts by which marks have risen since a version that it names. A member with
+//! any other version ignores it, so equal versions still mean equal tables.
+//!
 //! Messages may be lost, repeated and reordered. No rule depends on a clock.
 //!
 //! # Why no replay passes
@@ -43,7 +46,10 @@
 
 #![forbid(unsafe_code)]
 
+mod budget;
 mod collector;
+mod increments;
+mod journal;
 mod link;
 mod message;
 mod replicator;
@@ -52,6 +58,7 @@ mod waits;
 
 pub use message::{MESSAGE_BYTES_MAX, is_message};
 pub use replicator::{BATCH_INTERVAL_US, Replicator};
+pub use table::Encoding;
 
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated};
 use holdfast_ipsec::SaId;
@@ -69,6 +76,8 @@ pub struct View {
     pub registered: BTreeMap<MemberId, u64>,
     /// Whether a successor would still start at the horizons in the log; see [`Report::Uncovered`].
     pub needs_horizons: bool,
+    /// The most compact encoding that all members can read.
+    pub encoding: Encoding,
 }
 
 impl View {
@@ -128,11 +137,23 @@ pub enum Report {
     Sample(Marks),
     /// A majority still acknowledges batches. This is repeated unless the owner is the only voter.
     Progress {
-        /// The average time from collecting a batch until a majority has it.
+        /// The average time from collecting a batch until a majority has it, plus half of the time by
+        /// which a lack of CPU has postponed the batch.
         wait_us: u64,
         /// The longest wait of a batch in the last one to two minutes.
         longest_us: u64,
+        /// The resource that causes most of the wait, unless that is the distance to a majority.
+        bottleneck: Option<Bottleneck>,
     },
+}
+
+/// A resource whose lack makes packets wait longer for their marks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bottleneck {
+    /// The owner's thread uses all of its share of a CPU.
+    Cpu,
+    /// The link to another member, or that member, cannot take more.
+    Link,
 }
 
 /// An action that a [`Replicator`] asks its caller to perform.

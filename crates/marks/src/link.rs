@@ -4,17 +4,31 @@
 //! probes instead, and sends data again when a reply shows that it was lost. The probes also make TCP
 //! retransmit a lost segment at once.
 //!
+//! Heartbeats queue behind the marks on a narrow link. A large update is therefore the only one on its
+//! way to a member. The changes in the meantime are merged into the next, so more load makes packets
+//! wait longer, but the queue stays short.
+//!
 //! A segment that is lost twice still stalls its connection for 200 ms. Overdue marks that hold up
 //! packets are therefore repeated on a spare connection, which has at most one unanswered update.
 
 use crate::message::{Body, Message};
-use crate::table::{Table, Version};
+use crate::table::{Encoding, Table, Version};
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
-/// The maximum number and total size of unanswered requests with data. Further changes are merged.
+/// The number of unanswered requests at which a member gets no more data.
 const IN_FLIGHT_MAX: usize = 32;
-const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
+
+/// The least and the greatest window, which is the size of the unanswered requests at which a member
+/// gets no more data. The least takes under 3 ms at 100 Mbit/s.
+const WINDOW_BYTES: (u64, u64) = (32 << 10, 1 << 20);
+
+/// The time that a byte takes at 100 Mbit/s. The window also holds what such a link carries in the
+/// shortest round trip, so that distance alone does not fill it.
+const WINDOW_NS_PER_BYTE: u64 = 80;
+
+/// The time beyond the shortest round trip from which a full window shows that the link is too slow.
+const CONGESTED_NS: u64 = 2_000_000;
 
 /// The number of updates per round trip. A narrow link has a longer round trip, and so gets fewer
 /// updates, which leaves room for the heartbeats.
@@ -30,6 +44,10 @@ const SILENT_MS: u64 = 500;
 /// single loss first. It is also the shortest pause on the spare connection, which would stall as
 /// often as the usual connection if it carried as many segments.
 const REPEAT_PAUSE_NS: u64 = 5_000_000;
+
+/// The time that a byte takes at 32 Mbit/s. Large updates get that long instead, because repeating marks that are
+/// still on a narrow link would only lengthen its queue.
+const REPEAT_NS_PER_BYTE: u64 = 250;
 
 /// An unanswered update on the spare connection.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +78,9 @@ pub(crate) struct Link {
     probe_at: Nanos,
     /// The smoothed round-trip time, once it is measured.
     round_trip_ns: Option<u64>,
+    shortest_round_trip_ns: Option<u64>,
+    /// Whether the last reply ended a long wait with a full window.
+    pub(crate) is_congested: bool,
     repeat: Option<Repeat>,
 }
 
@@ -72,11 +93,26 @@ impl Link {
         self.in_flight.front().is_some_and(|oldest| now.ms_since(oldest.at) >= SILENT_MS)
     }
 
+    /// Returns the batches that a later update may start from.
+    pub(crate) fn bases(&self) -> impl Iterator<Item = u64> + Clone {
+        let held = self.heard.map(|(_, version)| version).unwrap_or_default();
+        let expected = self.in_flight.iter().map(|request| request.expected);
+        expected.chain([held, self.sent]).map(|version| version.batch)
+    }
+
+    fn bytes_in_flight(&self) -> u64 {
+        self.in_flight.iter().map(|request| request.bytes as u64).sum()
+    }
+
+    fn is_window_full(&self) -> bool {
+        let on_the_way = self.shortest_round_trip_ns.unwrap_or(0) / WINDOW_NS_PER_BYTE;
+        self.bytes_in_flight() >= (WINDOW_BYTES.0 + on_the_way).min(WINDOW_BYTES.1)
+    }
+
     /// Returns when more data may be sent, or `None` if a reply must come first.
     pub(crate) fn data_due(&self) -> Option<Nanos> {
         let Some(oldest) = self.in_flight.front() else { return Some(Nanos::ZERO) };
-        let bytes: usize = self.in_flight.iter().map(|request| request.bytes).sum();
-        let has_room = self.in_flight.len() < IN_FLIGHT_MAX && bytes < IN_FLIGHT_BYTES_MAX;
+        let has_room = self.in_flight.len() < IN_FLIGHT_MAX && !self.is_window_full();
         has_room
             .then(|| self.data_at.plus_ns(self.data_at.since(oldest.at) / UPDATES_PER_ROUND_TRIP))
     }
@@ -115,7 +151,8 @@ impl Link {
             return None;
         }
 
-        let timeout_ns = self.round_trip_ns? * 3 / 2 + REPEAT_PAUSE_NS;
+        let sending_ns = REPEAT_NS_PER_BYTE * self.bytes_in_flight();
+        let timeout_ns = self.round_trip_ns? * 3 / 2 + REPEAT_PAUSE_NS.max(sending_ns);
         let overdue_at = oldest.at.max(since).plus_ns(timeout_ns);
         let due = self.repeat.map_or(overdue_at, |repeat| repeat.probe_at.max(overdue_at));
         (!self.is_silent(due)).then_some(due)
@@ -123,11 +160,16 @@ impl Link {
 
     /// Encodes a request for the spare connection: all unacknowledged marks, or a probe if those
     /// have been repeated. It reuses a serial number, so dropping it does not affect other requests.
-    pub(crate) fn repeat(&mut self, now: Nanos, table: &Table) -> Option<Vec<u8>> {
+    pub(crate) fn repeat(
+        &mut self,
+        now: Nanos,
+        table: &mut Table,
+        encoding: Encoding,
+    ) -> Option<Vec<u8>> {
         let ((process, held), oldest) = (self.heard?, self.in_flight.front()?);
         let (serial, body) = match self.repeat {
             Some(repeat) => (repeat.serial, Body::Probe),
-            None => (self.serial, Body::Update(process, table.since(held))),
+            None => (self.serial, Body::Update(process, table.since(held, encoding))),
         };
 
         let pause_ns = REPEAT_PAUSE_NS.max(now.since(oldest.at) / 4);
@@ -143,20 +185,32 @@ impl Link {
         self.answered = serial;
         self.repeat.take_if(|repeat| repeat.serial <= serial);
 
+        let was_full = self.is_window_full();
         let mut is_lost = self.heard.is_none_or(|(known, _)| known != process);
         while let Some(request) = self.in_flight.pop_front_if(|it| it.serial <= serial) {
             is_lost |= version < request.expected;
             if request.serial == serial {
-                let sample_ns = now.since(request.at);
-                let smoothed_ns = self.round_trip_ns.unwrap_or(sample_ns);
-                self.round_trip_ns = Some((7 * smoothed_ns + sample_ns) / 8);
+                self.note_round_trip(now.since(request.at), was_full);
             }
         }
         if is_lost {
             self.in_flight.clear();
+        }
+
+        // A repeated update can take the member beyond all others, and increments need its version.
+        if is_lost || version > self.sent {
             self.sent = version;
         }
         self.heard = Some((process, version));
+    }
+
+    fn note_round_trip(&mut self, sample_ns: u64, was_full: bool) {
+        let smoothed_ns = self.round_trip_ns.unwrap_or(sample_ns);
+        self.round_trip_ns = Some((7 * smoothed_ns + sample_ns) / 8);
+
+        let shortest_ns = self.shortest_round_trip_ns.unwrap_or(sample_ns).min(sample_ns);
+        self.shortest_round_trip_ns = Some(shortest_ns);
+        self.is_congested = was_full && sample_ns - shortest_ns >= CONGESTED_NS;
     }
 }
 
@@ -177,7 +231,7 @@ mod tests {
             let delta = crate::table::Delta {
                 base: link.sent,
                 version: version(batch),
-                changes: Vec::new(),
+                ..Default::default()
             };
             link.request(Nanos::from_ms(*ms), 1, Body::Update(7, delta));
         }
@@ -189,10 +243,20 @@ mod tests {
         assert_eq!(with_updates(&[10, 50]).data_due(), Some(Nanos::from_ms(60)));
         assert!(with_updates(&[0; IN_FLIGHT_MAX - 1]).data_due().is_some());
         assert!(with_updates(&[0; IN_FLIGHT_MAX]).data_due().is_none());
+    }
 
-        let mut link = with_updates(&[0]);
-        link.in_flight[0].bytes = IN_FLIGHT_BYTES_MAX;
-        assert!(link.data_due().is_none());
+    #[test]
+    fn window_grows_with_the_distance_up_to_a_limit() {
+        for (round_trip_ms, window) in [(0, 32_768), (20, 282_768), (200, 1 << 20)] {
+            let mut link = with_updates(&[0]);
+            link.shortest_round_trip_ns = Some(round_trip_ms * 1_000_000);
+
+            let has_room = [window - 1, window].map(|bytes| {
+                link.in_flight[0].bytes = bytes;
+                link.data_due().is_some()
+            });
+            assert_eq!(has_room, [true, false], "{round_trip_ms} ms");
+        }
     }
 
     #[test]
@@ -225,6 +289,7 @@ mod tests {
         assert_eq!(after(2, 7, 2), (2, 4));
         assert_eq!(after(3, 7, 1), (0, 1), "two lost updates");
         assert_eq!(after(2, 8, 2), (0, 2), "another process");
+        assert_eq!(after(4, 7, 6), (0, 6), "a repeated update with later batches");
         assert_eq!(after(1, 8, 0), (3, 4), "an old reply");
         assert_eq!(after(5, 7, 4), (3, 4), "no such request");
     }

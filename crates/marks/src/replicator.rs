@@ -1,11 +1,12 @@
 //! One member's part in the protocol: mirroring, reading at a takeover, and leading.
 
+use crate::budget::CpuBudget;
 use crate::collector::Collector;
 use crate::link::Link;
 use crate::message::{Body, Message};
-use crate::table::{Delta, Table, Version};
+use crate::table::{Delta, Encoding, Table, Version};
 use crate::waits::LongestWait;
-use crate::{Marks, Order, Output, Report, View};
+use crate::{Bottleneck, Marks, Order, Output, Report, View};
 use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
@@ -41,6 +42,10 @@ enum Role {
 struct Lead {
     batches: VecDeque<Batch>,
     collected_at: Nanos,
+    /// The time by which the CPU budget lengthens the pause after the last batch.
+    rest_ns: u64,
+    /// Whether the rest includes the work of the last batch.
+    is_rest_fixed: bool,
     /// Whether packets pass without a batch, because this member is the only voter.
     is_open: bool,
     /// The batch that answers an [`Order::Flush`], and the order's number.
@@ -73,6 +78,7 @@ pub struct Replicator {
     inherited: Marks,
     sampled_at: Nanos,
     workers: Collector,
+    budget: CpuBudget,
     links: BTreeMap<MemberId, Link>,
     /// The processes that were reported in the current role.
     reported: BTreeMap<MemberId, u64>,
@@ -92,6 +98,7 @@ impl Replicator {
             inherited: Marks::new(),
             sampled_at: Nanos::ZERO,
             workers: Collector::new(workers),
+            budget: CpuBudget::default(),
             links: BTreeMap::new(),
             reported: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -106,6 +113,25 @@ impl Replicator {
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// Notes CPU time that the caller's thread has just spent on this replicator and its messages.
+    /// An owner then collects batches less often, if it must to stay within its share of a CPU.
+    pub fn note_work(&mut self, now: Nanos, cpu_ns: u64) {
+        self.budget.charge(now, cpu_ns);
+
+        // Later turns count toward the next rest, because waking up at its end would postpone this one.
+        if let Role::Leading(lead) = &mut self.role
+            && !std::mem::replace(&mut lead.is_rest_fixed, true)
+        {
+            let earliest = lead.collected_at.plus_us(BATCH_INTERVAL_US);
+            lead.rest_ns = self.budget.rest_end().since(earliest);
+        }
+    }
+
+    /// Returns the time until which a follower should read no messages, to stay within that share.
+    pub fn rest_end(&self) -> Option<Nanos> {
+        matches!(self.role, Role::Following).then(|| self.budget.rest_end())
     }
 
     /// Executes a command of the controller.
@@ -152,6 +178,8 @@ impl Replicator {
 
     fn lead(&mut self, now: Nanos) {
         self.table.begin_term(self.term);
+        // The first packets must not wait because of the work of a follower or of the takeover.
+        self.budget.forgive();
         for (sa, mark) in std::mem::take(&mut self.inherited) {
             self.table.raise(sa, mark, 0);
         }
@@ -189,12 +217,17 @@ impl Replicator {
     fn collect(&mut self, now: Nanos) {
         let Role::Leading(lead) = &mut self.role else { return };
         self.table.begin_batch();
+
+        let answering = self.links.values().filter(|link| !link.is_silent(now));
+        self.table.trim_journal(answering.flat_map(Link::bases));
+
         let tickets = self.workers.collect(&mut self.table, |sa, mark| {
             if self.view.needs_horizons {
                 lead.uncovered.insert(sa, mark);
             }
         });
-        lead.collected_at = now;
+        (lead.collected_at, lead.is_rest_fixed) = (now, false);
+
         let (Some(tickets), number) = (tickets, self.table.version().batch) else { return };
         lead.batches.truncate(BATCHES_MAX - 1);
         lead.batches.push_back(Batch { number, collected_at: now, tickets });
@@ -238,7 +271,7 @@ impl Replicator {
         let mut delta = None;
         match request {
             Body::Read(known) if known < self.table.version() => {
-                delta = Some(self.table.since(known))
+                delta = Some(self.table.since(known, Encoding::Absolute))
             }
             Body::Update(process, update) if process == self.process => self.table.apply(update),
             _ => {}
@@ -281,7 +314,7 @@ impl Replicator {
     /// Returns the earliest time of the next batch. Until then, workers need not wake the caller.
     pub fn pause_end(&self) -> Option<Nanos> {
         let Role::Leading(lead) = &self.role else { return None };
-        Some(lead.collected_at.plus_us(BATCH_INTERVAL_US))
+        Some(lead.collected_at.plus_us(BATCH_INTERVAL_US).plus_ns(lead.rest_ns))
     }
 
     fn batch_due(&self) -> Option<Nanos> {
@@ -312,6 +345,7 @@ impl Replicator {
         self.cover();
         self.release(now);
         let mut links = std::mem::take(&mut self.links);
+        let mut deltas = BTreeMap::new();
         for (member, link) in &mut links {
             if matches!(self.role, Role::Leading(_))
                 && link.is_silent(now)
@@ -320,8 +354,11 @@ impl Replicator {
                 self.outputs.push_back(Output::Report(self.term, Report::Silent(*member)));
             }
 
-            if is_due(self.repeat_due(link)) {
-                let request = link.repeat(now, &self.table);
+            // A repeat takes the member to this version, so later increments must start from it too.
+            let is_repeated = is_due(self.repeat_due(link));
+            let update_due = self.update_due(link).map(|due| if is_repeated { now } else { due });
+            if is_repeated {
+                let request = link.repeat(now, &mut self.table, self.view.encoding);
                 self.outputs.extend(request.map(|bytes| Output::Repeat(*member, bytes)));
             }
 
@@ -329,8 +366,10 @@ impl Replicator {
                 matches!(self.role, Role::Reading) && !self.reported.contains_key(member);
             let request = match link.heard {
                 _ if is_unread && link.is_idle() => Body::Read(self.table.version()),
-                Some((process, _)) if is_due(self.update_due(link)) => {
-                    Body::Update(process, self.table.since(link.sent))
+                Some((process, _)) if is_due(update_due) => {
+                    // Members that keep up have the same base, and share one encoded delta.
+                    let encode = || self.table.since(link.sent, self.view.encoding);
+                    Body::Update(process, deltas.entry(link.sent).or_insert_with(encode).clone())
                 }
                 None if link.is_idle() => Body::Probe,
                 _ if is_due(link.probe_due()) => Body::Probe,
@@ -372,6 +411,13 @@ impl Replicator {
         (is_registered && is_current).then_some(version.batch)
     }
 
+    /// Returns whether the members that answer promptly are no majority.
+    fn needs_congested_link(&self, now: Nanos) -> bool {
+        let is_slow = |link: &Link| link.is_congested || link.is_silent(now);
+        let prompt = |member| (!self.links.get(&member).is_some_and(is_slow)).then_some(());
+        self.view.configuration.reached(prompt).is_none()
+    }
+
     fn release(&mut self, now: Nanos) {
         if !matches!(&self.role, Role::Leading(lead) if !lead.batches.is_empty()) {
             return;
@@ -394,11 +440,20 @@ impl Replicator {
             }
         }
         if let Some((_, since)) = lead.timed.take_if(|(batch, _)| *batch <= held) {
-            lead.wait_us = (3 * lead.wait_us + now.since(since) / 1_000) / 4;
+            let replication_ns = now.since(since);
+            let wait_ns = lead.rest_ns / 2 + replication_ns;
+            lead.wait_us = (3 * lead.wait_us + wait_ns / 1_000) / 4;
+
             if !lead.is_open && now.ms_since(lead.reported_at) >= IDLE_INTERVAL_MS {
                 lead.reported_at = now;
-                let report =
-                    Report::Progress { wait_us: lead.wait_us, longest_us: lead.longest_wait.us() };
+                let (wait_us, longest_us) = (lead.wait_us, lead.longest_wait.us());
+                let bottleneck = if lead.rest_ns > replication_ns / 2 {
+                    Some(Bottleneck::Cpu)
+                } else {
+                    self.needs_congested_link(now).then_some(Bottleneck::Link)
+                };
+
+                let report = Report::Progress { wait_us, longest_us, bottleneck };
                 self.outputs.push_back(Output::Report(self.term, report));
             }
         }

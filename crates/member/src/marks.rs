@@ -16,7 +16,7 @@ use crate::member::Member;
 use holdfast_cluster::{Configuration, MemberId, Mutation, level, mutated, small};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Order, Output as Action, Replicator, Report, View};
+use holdfast_marks::{Bottleneck, Encoding, Order, Output as Action, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MarkHolders};
 use std::collections::BTreeMap;
@@ -57,6 +57,7 @@ pub(crate) struct Marks {
     /// The average wait for a majority, or 0 until a majority has the table in this term.
     wait_us: u64,
     longest_wait_us: u64,
+    bottleneck: Option<Bottleneck>,
     /// The time since which the wait has been above [`limits::MARK_WAIT_LONG_US`].
     slow_since: Option<Nanos>,
 }
@@ -173,7 +174,12 @@ impl Marks {
         };
         let process = |id| Some((id, membership.process(id)?.process));
         let registered = configuration.members().into_iter().filter_map(process).collect();
-        let mut view = View { configuration, registered, needs_horizons: !membership.uses_marks() };
+        let needs_horizons = !membership.uses_marks();
+        let encoding = match cx.level() {
+            level::SCALE.. => Encoding::Incremental,
+            _ => Encoding::Absolute,
+        };
+        let mut view = View { configuration, registered, needs_horizons, encoding };
         if mutated(Mutation::RegisteredWithoutCommit) {
             view.registered.extend(&self.holders.processes);
             self.viewed = None;
@@ -253,9 +259,9 @@ impl Member {
                 marks.holders.flushed = done.map(|(configuration, _)| configuration);
             }
             (Report::Uncovered(uncovered), Phase::Leading(_)) => sas.cover(uncovered),
-            (Report::Progress { wait_us, longest_us }, Phase::Leading(_)) => {
+            (Report::Progress { wait_us, longest_us, bottleneck }, Phase::Leading(_)) => {
                 (marks.progress_at, marks.wait_us) = (now, wait_us);
-                marks.longest_wait_us = longest_us;
+                (marks.longest_wait_us, marks.bottleneck) = (longest_us, bottleneck);
                 let is_slow = wait_us > limits::MARK_WAIT_LONG_US;
                 marks.slow_since = is_slow.then(|| marks.slow_since.unwrap_or(now));
             }

@@ -8,7 +8,7 @@
 use crate::process::{Claim, Ending, Process, SAS, State};
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated, set_mutation};
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Order, Output, View};
+use holdfast_marks::{Encoding, Order, Output, View};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +56,12 @@ impl Model {
             view: View {
                 configuration,
                 registered: ids.clone().zip(0..).collect(),
-                ..View::default()
+                needs_horizons: false,
+                encoding: if seed.is_multiple_of(4) {
+                    Encoding::Absolute
+                } else {
+                    Encoding::Incremental
+                },
             },
             sas: std::array::from_fn(|cell| SaId(10 + cell as u64)),
             exempt: BTreeSet::new(),

@@ -4,6 +4,7 @@
 
 mod histories;
 mod messages;
+mod overload;
 mod process;
 mod repeats;
 mod reports;

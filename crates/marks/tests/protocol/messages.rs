@@ -3,7 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{BATCH_INTERVAL_US, Marks, Order, Output, Replicator, Report, View};
+use holdfast_marks::{BATCH_INTERVAL_US, Encoding, Marks, Order, Output, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ impl Members {
             configuration: Configuration::of_voters(ids),
             registered: ids.map(|id| (id, id.0)).into(),
             needs_horizons: false,
+            encoding: Encoding::Incremental,
         };
         let replicators = [(0, vec![Arc::clone(&cells)]), (1, Vec::new())].map(|(id, workers)| {
             let mut replicator = Replicator::new(MemberId(id), id, workers);
@@ -142,9 +143,13 @@ fn malformed_message_is_rejected_and_changes_neither_the_term_nor_the_marks() {
     let mut malformed: Vec<_> = (0..update.len()).map(|len| update[..len].to_vec()).collect();
     let changes: [&[u8]; 4] = [&[0], &[1, 5], &[0, 0x80], &[0xfe, 0xff, 0xff, 0x7f, 1]];
     malformed.extend(changes.map(|change| [&update, change].concat()));
+    // Increments that are missing, cut short, beyond the last slot, and above 64 bits.
+    let too_large = [&[11, 7][..], &[0xff; 9], &[1]].concat();
+    let lists: [&[u8]; 5] = [&[], &[2, 0], &[1, 7], &[4, 0x80, 0x80, 0x80, 4], &too_large];
+    malformed.extend(lists.map(|list| [&[b'M', 9, 1, 4, 1, 1, 2, 9, 50], list].concat()));
     malformed.extend([
         vec![b'N', 9, 1, 0],                           // Another protocol.
-        vec![b'M', 9, 1, 4],                           // An unknown kind.
+        vec![b'M', 9, 1, 5],                           // An unknown kind.
         vec![b'M', 9, 1, 1, 1],                        // A read with half a version.
         vec![b'M', 9, 1, 3, 1, 1, 1, 0],               // A reply with part of a delta.
         vec![b'M', 9, 1, 2, 1, 0, 0, 8, 50],           // An update with another term's table.

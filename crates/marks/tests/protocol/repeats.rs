@@ -3,7 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Order, Output, Replicator, Report, View};
+use holdfast_marks::{Encoding, Order, Output, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,6 +21,8 @@ struct Cluster {
     /// The followers whose main connections work, and those whose spare connections work.
     main: &'static [u64],
     spare: &'static [u64],
+    /// The requests that the other main connections have not delivered.
+    stalled: Vec<(MemberId, Vec<u8>)>,
     round_trip_ms: u64,
     replies: VecDeque<(Nanos, MemberId, Vec<u8>)>,
     /// The time and the length of each request on the spare connection to follower 1.
@@ -36,6 +38,7 @@ impl Cluster {
             configuration: Configuration::of_voters(ids),
             registered: ids.map(|id| (id, id.0)).into(),
             needs_horizons: false,
+            encoding: Encoding::Incremental,
         };
         let workers = |id| Vec::from_iter((id == OWNER).then(|| Arc::clone(&cells)));
         let members = ids.map(|id| Replicator::new(id, id.0, workers(id)));
@@ -45,6 +48,7 @@ impl Cluster {
             members,
             main: &[1, 2],
             spare: &[1],
+            stalled: Vec::new(),
             round_trip_ms: ROUND_TRIP_MS,
             replies: VecDeque::new(),
             repeats: Vec::new(),
@@ -73,6 +77,7 @@ impl Cluster {
         while let Some(output) = self.members[0].poll_output() {
             match output {
                 Output::Send(to, bytes) if self.main.contains(&to.0) => self.deliver(to, &bytes),
+                Output::Send(to, bytes) => self.stalled.push((to, bytes)),
                 Output::Repeat(to, bytes) => {
                     assert!(due.is_some_and(|due| due <= self.now), "no timer for a repeat");
                     self.repeats.extend((to.0 == 1).then_some((self.now, bytes.len())));
@@ -118,6 +123,24 @@ fn overdue_marks_pass_on_the_spare_connection_until_the_main_connection_recovers
     cluster.repeats.clear();
     assert_eq!(cluster.wait_of_a_packet(), Some(ROUND_TRIP_MS));
     assert_eq!(cluster.repeats, []);
+}
+
+#[test]
+fn increments_on_the_main_connection_still_apply_after_a_repeat_has_overtaken_them() {
+    let mut cluster = Cluster::new();
+    cluster.wait_of_a_packet();
+    cluster.main = &[];
+
+    let mut repeated_mark = 0;
+    while cluster.repeats.first().is_none_or(|(at, _)| cluster.now < at.plus_ms(ROUND_TRIP_MS - 1))
+    {
+        cluster.cells.queue_packet(0, SaId(1), cluster.now.ms());
+        cluster.run(1);
+        repeated_mark = cluster.members[1].mark(SaId(1));
+    }
+
+    std::mem::take(&mut cluster.stalled).iter().for_each(|(to, bytes)| cluster.deliver(*to, bytes));
+    assert!(cluster.members[1].mark(SaId(1)) > repeated_mark);
 }
 
 #[test]

@@ -24,7 +24,12 @@ struct Pair {
 
 fn view(voters: u64, needs_horizons: bool) -> Order {
     let configuration = Configuration::of_voters((0..voters).map(MemberId));
-    Order::View(View { configuration, registered: [(STANDBY, 1)].into(), needs_horizons })
+    Order::View(View {
+        configuration,
+        registered: [(STANDBY, 1)].into(),
+        needs_horizons,
+        ..View::default()
+    })
 }
 
 impl Pair {
@@ -124,7 +129,7 @@ fn packets_wait_for_their_own_horizons_until_marks_replace_those() {
 fn packet_waits_until_the_process_that_holds_its_mark_is_registered() {
     let configuration = Configuration::of_voters([OWNER, STANDBY]);
     let previous_process = [(STANDBY, 0)].into();
-    let outdated = View { configuration, registered: previous_process, needs_horizons: false };
+    let outdated = View { configuration, registered: previous_process, ..View::default() };
     let mut pair = Pair::leading(Order::View(outdated));
 
     let ticket = pair.receive(1);

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::limits;
 use holdfast_api::Problem;
 use holdfast_cluster::level;
+use holdfast_marks::Bottleneck;
 use holdfast_packet::Nanos;
 
 impl Marks {
@@ -40,10 +41,15 @@ impl Marks {
 
     pub(crate) fn notice(&self, cx: &Context, now: Nanos) -> Option<Problem> {
         let is_lasting = |since: &Nanos| now.ms_since(*since) >= limits::MARK_WAIT_LASTING_MS;
+        let notice = match self.bottleneck {
+            Some(Bottleneck::Cpu) => Problem::marks_lack_cpu,
+            Some(Bottleneck::Link) => Problem::marks_lack_bandwidth,
+            None => Problem::marks_slow,
+        };
         self.slow_since
             .filter(is_lasting)
             .filter(|_| !self.is_only_voter())
             .filter(|_| cx.config.connections().iter().any(|it| it.replay_sync))
-            .map(|_| Problem::marks_slow(self.wait_us.div_ceil(1_000)))
+            .map(|_| notice(self.wait_us.div_ceil(1_000)))
     }
 }

@@ -188,6 +188,27 @@ fn status_shows_a_long_wait_and_suggests_the_exemption() {
 }
 
 #[test]
+fn status_names_the_resource_whose_lack_causes_a_long_wait() {
+    use holdfast_marks::{Bottleneck, Report};
+
+    let timing = holdfast_replica::Timing::RELAXED;
+    let mut world = connected(Setup { timing, delay_us: 15_000, ..Setup::default() });
+    send(&mut world, None, 7_000);
+    let first = owner(&world);
+    let term = world.node(first).unwrap().member().state().owner().unwrap().epoch.0;
+
+    let cases = [(Bottleneck::Cpu, "marks_lack_cpu"), (Bottleneck::Link, "marks_lack_bandwidth")];
+    for (lacking, code) in cases {
+        let bottleneck = Some(lacking);
+        let report = Report::Progress { wait_us: 12_000, longest_us: 20_000, bottleneck };
+        world.input(first, holdfast_member::Input::Marks(term, report));
+
+        let notices = status(&mut world, first).notices;
+        assert!(notices.iter().any(|it| it.code == code), "{notices:?}");
+    }
+}
+
+#[test]
 fn every_member_reports_the_mark_as_the_inbound_horizon() {
     let mut world = connected(Setup::default());
     world.run_for_ms(300);
