@@ -32,10 +32,11 @@ def table() -> str:
         what = "rate: zero-loss throughput"
         return figure("cluster", "value", direction=direction, size="1420", sas="1", what=what)
 
+    def tcp(nat: str) -> str:
+        own, other = (figure("iperf3", "mbit_per_s", case=it, nat=nat) for it in ("holdfast-af_packet", "wireguard-go"))
+        return f"{own / 1000:.1f} Gbit/s, or {own / other:.1f} times `wireguard-go`"
+
     mix = figure("mixed", "mpps_p50", what="full mix", implementation="holdfast")
-    tcp, wireguard = (
-        figure("iperf3", "mbit_per_s", case=case, nat="yes") for case in ("holdfast-af_packet", "wireguard-go")
-    )
     logins = figure("handshakes", "per_second", gateway="Holdfast three members")
     return f"""\
 | Measurement | Result | Conditions |
@@ -54,8 +55,8 @@ The same tunnels |
 rekeys and logins. With headroom for a switchover, plan for half of that. |
 | Throughput per core, best case | {best("encrypt"):.1f} Gbit/s encrypted, or {best("decrypt"):.1f} decrypted | \
 One AES-128-GCM tunnel with packets of 1420 bytes, without loss |
-| One TCP flow on ordinary interfaces | {tcp / 1000:.1f} Gbit/s, or {tcp / wireguard:.1f} times `wireguard-go` | \
-Two gateways, one of them behind NAT |
+| One TCP flow on ordinary interfaces | {tcp("")} | Two gateways and an emulated wire |
+| The same behind NAT | {tcp("yes")} | ESP travels in UDP, which Linux can send in merged frames. |
 | Tunnel setup | {round(logins, -1):,.0f} per second | PSK and Curve25519, with three members |
 """
 
