@@ -15,9 +15,14 @@ const STACK_MAX: usize = 1_024;
 
 /// Returns whether a release of Linux may accept merged UDP datagrams from a packet socket, and then
 /// split them wrongly. Until commit 9840036786d9, it makes IP fragments of them. Early updates of 7.0
-/// write wrong lengths and checksums (commits 78effd896eee and 5f17ae0f595a).
+/// write wrong lengths and checksums (commits 78effd896eee and 5f17ae0f595a), and Tailscale's issue
+/// 21335 names 7.1.5 as the first release without such faults.
 pub(crate) fn damages_merged_udp(release: &str) -> bool {
-    ["6.2.", "6.3.", "6.4.", "7.0."].iter().any(|series| release.starts_with(series))
+    let mut numbers = release.split(|it: char| !it.is_ascii_digit());
+    let version: [u32; 3] =
+        std::array::from_fn(|_| numbers.next().and_then(|it| it.parse().ok()).unwrap_or(0));
+
+    matches!(version, [6, 2..=4, _] | [7, 0, _] | [7, 1, 0..=4])
 }
 
 /// Returns an interface and all below it, such as a VLAN's bond and that bond's NICs.
@@ -73,6 +78,9 @@ mod tests {
     #[test]
     fn only_the_faulty_kernel_series_get_no_merged_udp() {
         let releases = ["6.2.0-39-generic", "7.0.3", "6.20.1", "6.12.43+deb13-amd64"];
+        assert_eq!(releases.map(damages_merged_udp), [true, true, false, false]);
+
+        let releases = ["7.1.0-rc4", "7.1.4+deb14-amd64", "7.1.5", "7.1.14"];
         assert_eq!(releases.map(damages_merged_udp), [true, true, false, false]);
     }
 

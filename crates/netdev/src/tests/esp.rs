@@ -21,7 +21,7 @@ fn kernel_merges() -> bool {
     let release = sh("uname -r");
     let mut numbers = release.split(['.', '-', '\n']).map(|it| it.parse::<u32>().unwrap());
     let version = (numbers.next().unwrap(), numbers.next().unwrap());
-    version >= (6, 5) && version != (7, 0)
+    version >= (6, 2) && !offloads::damages_merged_udp(&release)
 }
 
 fn frames_on_wire() -> usize {
