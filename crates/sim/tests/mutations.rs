@@ -11,8 +11,9 @@
     reason = "a test reports by panicking and prints"
 )]
 
-use holdfast_sim::world::{Setup, Violation, World};
-use holdfast_sim::{Mutation, Plan, run};
+use holdfast_cluster::MemberId;
+use holdfast_sim::world::{DiskHealth, Setup, Violation, World};
+use holdfast_sim::{Action, Change, Fault, Mutation, Plan, Settings, run};
 
 /// The number of simulation seeds within which each injected bug (mutation) must be detected.
 const SEEDS: u64 = 500;
@@ -163,7 +164,38 @@ assert_detected_as! {
     detects_sent_before_commit_as_forgotten_sa: SentBeforeCommit, 1 => "ForgottenSa";
     detects_sent_before_commit_as_repeated_differently: SentBeforeCommit, 7 => "RepeatedDifferently";
     detects_entry_skipped_as_states_differ: EntrySkipped, 1 => "StatesDiffer";
-    detects_persisted_early_as_lost_config_change: PersistedEarly, 193 => "was said to be";
+}
+
+/// Few random plans have a power failure between a configuration change and its write to disk.
+#[test]
+fn detects_persisted_early_as_lost_config_change() {
+    let steps = [
+        (100, 300, Action::AllDisks(DiskHealth::Stuck)),
+        (110, 0, Action::Configure(MemberId(1), Change::Weight)),
+        (150, 50, Action::Blackout),
+    ];
+    let fault = |(number, (at_ms, lasts_ms, action)): (usize, (u64, u64, Action))| Fault {
+        number,
+        at_us: at_ms * 1_000,
+        lasts_us: lasts_ms * 1_000,
+        action,
+    };
+
+    let failures = [None, Some(Mutation::PersistedEarly)].map(|mutation| {
+        let plan = Plan {
+            seed: 1,
+            setup: Setup { mutation, shared_settings: true, ..Setup::default() },
+            interval_us: 8_000,
+            settings: Settings::default(),
+            faults: steps.iter().cloned().enumerate().map(fault).collect(),
+            drill: None,
+            has_lifecycle: false,
+        };
+        run(&plan).failures
+    });
+
+    assert_eq!(failures[0], [""; 0]);
+    assert!(failures[1].iter().any(|it| it.contains("was said to be")), "{:?}", failures[1]);
 }
 
 /// Checks that the simulator reports a cluster member that halts. To cause the halt, the member's
