@@ -132,6 +132,12 @@ impl Channel {
         Ok(())
     }
 
+    /// Returns whether data has arrived since the last call of [`Self::check_silence`].
+    #[cfg(test)]
+    pub(super) const fn has_heard(&self) -> bool {
+        self.silent_checks == 0
+    }
+
     pub(crate) const fn stream_mut(&mut self) -> &mut TcpStream {
         &mut self.stream
     }

@@ -240,6 +240,12 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         all.filter_map(|(token, it)| Some((*token, it.channel.check_silence().err()?))).collect()
     }
 
+    /// Returns the number of connections with data since the last call of [`Self::check_silence`].
+    #[cfg(test)]
+    pub(super) fn heard(&self) -> usize {
+        self.connections.values().filter(|it| it.channel.has_heard()).count()
+    }
+
     /// Closes an incoming TLS connection, counts it if it was refused, and returns the client's
     /// identity if it is known.
     pub(crate) fn end(&mut self, token: Token, end: &CloseReason) -> Option<W> {

@@ -6,7 +6,9 @@ fn idle_lanes_stay_open_through_keepalives_and_are_reopened_when_those_stop() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
-    run_until(&mut [&mut a, &mut b], |ends| ends[1].transport.hears(1));
+    run_until(&mut [&mut a, &mut b], |ends| {
+        ends[0].transport.hears(2) && ends[1].transport.hears(1)
+    });
     let mut now = clock::now();
 
     for _ in 0..2 * SILENT_CHECKS_MAX {
@@ -14,8 +16,12 @@ fn idle_lanes_stay_open_through_keepalives_and_are_reopened_when_those_stop() {
         for end in [&mut a, &mut b] {
             assert!(end.transport.poll_timeout().unwrap() <= now);
             end.transport.handle_timeout(now);
-            end.turn();
         }
+
+        // The kernel paces its segments in real time, so they can arrive many of these seconds later.
+        run_until(&mut [&mut a, &mut b], |ends| {
+            ends.iter().all(|end| end.transport.incoming.heard() == LANES.len())
+        });
     }
     assert_eq!(b.events, [TransportEvent::Up(1)], "a keepalive is not a message");
 
