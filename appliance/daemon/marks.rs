@@ -11,7 +11,7 @@
 //! Under load, a timer starts each batch, and the workers make no system calls. They wake the thread
 //! only after a pause between batches has ended without packets.
 //!
-//! The thread outranks the controller, so it tells the replicator its CPU time, and keeps to a share.
+//! The thread outranks the controller, so it reports its CPU time to the replicator, which limits it.
 
 mod connections;
 

@@ -110,7 +110,7 @@ impl Journal {
         self.spans.get(self.spans.partition_point(|span| span.last <= batch)).copied()
     }
 
-    /// Returns whether the journal can tell the changes after `batch`.
+    /// Returns whether the journal has the changes after `batch`, apart from earlier ones.
     pub(crate) fn covers(&self, batch: u64) -> bool {
         batch >= self.forgotten && self.span_after(batch).is_none_or(|span| span.first > batch)
     }

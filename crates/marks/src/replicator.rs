@@ -411,7 +411,7 @@ impl Replicator {
         (is_registered && is_current).then_some(version.batch)
     }
 
-    /// Returns whether the members that answer promptly are no majority.
+    /// Returns whether every majority includes a congested or silent member.
     fn needs_congested_link(&self, now: Nanos) -> bool {
         let is_slow = |link: &Link| link.is_congested || link.is_silent(now);
         let prompt = |member| (!self.links.get(&member).is_some_and(is_slow)).then_some(());
