@@ -1,7 +1,7 @@
 //! Decides when a snapshot replaces the log, which bounds the log and erases deleted keys.
 
 use crate::store::LogStore;
-use crate::{Checkpoint, Compaction, SnapshotData, SnapshotImage};
+use crate::{Checkpoint, Compaction, Replica, SnapshotData, SnapshotImage};
 use holdfast_cluster::State;
 use holdfast_packet::Nanos;
 
@@ -84,6 +84,13 @@ impl Compactor {
             entries: store.entries_after(index),
             snapshot,
         })
+    }
+}
+
+impl Replica {
+    /// Replaces [`Config::compaction`](crate::Config).
+    pub const fn set_compaction(&mut self, rule: Compaction) {
+        self.config.compaction = rule;
     }
 }
 

@@ -12,11 +12,15 @@ use holdfast_eap::radius::{Answer, Question};
 use holdfast_ike::IkeSpi;
 use holdfast_ike::testing::certificates::GATEWAY;
 use holdfast_member::{Addresses, MemberConfig, SharedConfig, SuccessionPolicy};
-use holdfast_replica::Timing;
+use holdfast_replica::{Compaction, Timing};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+
+/// The time after which a deleted key causes a snapshot. Each snapshot holds the whole session log, so
+/// with the product's 10 s, the last days of a week would mostly encode snapshots.
+const KEY_ERASURE_MS: u64 = 600_000;
 
 /// A departure from the first configuration, which the operator makes and later undoes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -197,5 +201,9 @@ impl Shell for Daemon {
     /// Only local users exist, so no server would answer.
     fn answer(&self, _: IkeSpi, _: &Question) -> Answer {
         Answer::Lost
+    }
+
+    fn compaction(&self) -> Compaction {
+        Compaction { key_erasure_ms: KEY_ERASURE_MS, ..Compaction::default() }
     }
 }

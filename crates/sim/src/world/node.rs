@@ -190,7 +190,7 @@ impl Node {
         let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;
         node.start_service(ServiceManager::default());
         node.controller = ControllerTime::new(setup);
-        node.shell.clone_from(&setup.shell);
+        node.set_shell(setup.shell.clone());
         node.set_nic(setup.nic);
         node.start_helpers(setup.helpers, setup.seed);
         node.aggregation = Aggregation { packets: setup.frame_packets };
@@ -239,7 +239,7 @@ impl Node {
         node.boots = self.boots + 1;
         node.events = self.events;
         node.marks.remember(self.marks);
-        node.shell = self.shell;
+        node.set_shell(self.shell);
         node.accounting = self.accounting;
         node.disk_health = self.disk_health;
         node.set_nic(self.nic.map(|nic| nic.driver));
@@ -247,6 +247,13 @@ impl Node {
         node.controller = self.controller.restarted();
         node.aggregation = self.aggregation;
         Ok(node)
+    }
+
+    fn set_shell(&mut self, shell: Option<Arc<dyn Shell>>) {
+        if let Some(shell) = &shell {
+            testing::replica_mut(&mut self.member).set_compaction(shell.compaction());
+        }
+        self.shell = shell;
     }
 
     fn start_service(&mut self, service: ServiceManager) {

@@ -11,6 +11,7 @@ use holdfast_ike::IkeSpi;
 use holdfast_ike::testing::{Client, ClientConfig};
 use holdfast_member::{MemberConfig, SharedConfig};
 use holdfast_packet::{Side, ethernet, frame};
+use holdfast_replica::Compaction;
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,6 +29,11 @@ pub trait Shell: Debug + Send + Sync {
 
     /// Answers a step of a login as the RADIUS server or the EAP-TLS server.
     fn answer(&self, ike: IkeSpi, question: &Question) -> Answer;
+
+    /// Returns the thresholds at which every member takes a snapshot.
+    fn compaction(&self) -> Compaction {
+        Compaction::default()
+    }
 }
 
 impl World {
