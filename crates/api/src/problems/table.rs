@@ -269,11 +269,11 @@ problems! {
     MarksSlow = marks_slow(time):
         "inbound packets wait {time} ms for a majority of the members",
         "keep a majority of the members close together, or set `replay_sync = false` for sites that accept a rekey after a crash";
-    MarksLackCpu = marks_lack_cpu(time):
-        "inbound packets wait {time} ms, because the owner's CPU cannot collect their sequence numbers faster",
+    MarksLackCpu = marks_lack_cpu():
+        "the owner's CPU collects the sequence numbers of inbound packets too slowly",
         "use a faster CPU, or move some of the peers to another cluster";
-    MarksLackBandwidth = marks_lack_bandwidth(time):
-        "inbound packets wait {time} ms, because the management network or another member cannot take their sequence numbers faster",
+    MarksLackBandwidth = marks_lack_bandwidth():
+        "the management network or another member takes the sequence numbers of inbound packets too slowly",
         "give the management network more bandwidth, and check the other members' CPU load";
     /// The NAT addresses have no free ports.
     NatPortsExhausted = nat_ports_exhausted(what):

@@ -39,17 +39,20 @@ impl Marks {
         }
     }
 
-    pub(crate) fn notice(&self, cx: &Context, now: Nanos) -> Option<Problem> {
-        let is_lasting = |since: &Nanos| now.ms_since(*since) >= limits::MARK_WAIT_LASTING_MS;
-        let notice = match self.bottleneck {
-            Some(Bottleneck::Cpu) => Problem::marks_lack_cpu,
-            Some(Bottleneck::Link) => Problem::marks_lack_bandwidth,
-            None => Problem::marks_slow,
-        };
-        self.slow_since
-            .filter(is_lasting)
-            .filter(|_| !self.is_only_voter())
-            .filter(|_| cx.config.connections().iter().any(|it| it.replay_sync))
-            .map(|_| notice(self.wait_us.div_ceil(1_000)))
+    /// Returns the notice of a lasting long wait, after a notice of its cause if that is known.
+    pub(crate) fn notices(&self, cx: &Context, now: Nanos) -> Vec<Problem> {
+        let is_lasting = |since| now.ms_since(since) >= limits::MARK_WAIT_LASTING_MS;
+        let is_noticeable = self.slow_since.is_some_and(is_lasting)
+            && !self.is_only_voter()
+            && cx.config.connections().iter().any(|it| it.replay_sync);
+        if !is_noticeable {
+            return Vec::new();
+        }
+
+        let cause = self.bottleneck.map(|bottleneck| match bottleneck {
+            Bottleneck::Cpu => Problem::marks_lack_cpu(),
+            Bottleneck::Link => Problem::marks_lack_bandwidth(),
+        });
+        cause.into_iter().chain([Problem::marks_slow(self.wait_us.div_ceil(1_000))]).collect()
     }
 }

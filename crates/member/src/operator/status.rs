@@ -321,7 +321,7 @@ impl Member {
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
             .chain(self.networks.host_reports().flat_map(|it| it.notices.clone()))
-            .chain(self.marks.notice(&self.cx, now))
+            .chain(self.marks.notices(&self.cx, now))
             .chain(self.steering.notice(now))
             .chain(self.networks.tied_notice(&self.cx))
             .chain(self.networks.unverified_notice())

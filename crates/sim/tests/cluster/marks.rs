@@ -204,7 +204,8 @@ fn status_names_the_resource_whose_lack_causes_a_long_wait() {
         world.input(first, holdfast_member::Input::Marks(term, report));
 
         let notices = status(&mut world, first).notices;
-        assert!(notices.iter().any(|it| it.code == code), "{notices:?}");
+        let codes = notices.iter().map(|it| it.code.as_str()).filter(|it| it.starts_with("marks_"));
+        assert_eq!(Vec::from_iter(codes), [code, "marks_slow"]);
     }
 }
 
