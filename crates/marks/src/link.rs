@@ -27,6 +27,10 @@ const WINDOW_BYTES: (u64, u64) = (32 << 10, 1 << 20);
 /// shortest round trip, so that distance alone does not fill it.
 const WINDOW_NS_PER_BYTE: u64 = 80;
 
+/// The time without a full window after which the shortest round trip is replaced, because the path may
+/// have become longer. Round trips with a full window include our own queue, and would enlarge it.
+const DISTANCE_MS: u64 = 1_000;
+
 /// The time beyond the shortest round trip from which a full window shows that the link is too slow.
 const CONGESTED_NS: u64 = 2_000_000;
 
@@ -79,6 +83,8 @@ pub(crate) struct Link {
     /// The smoothed round-trip time, once it is measured.
     round_trip_ns: Option<u64>,
     shortest_round_trip_ns: Option<u64>,
+    /// The start of the current period without a full window, and its shortest round trip.
+    unloaded: Option<(Nanos, u64)>,
     /// Whether the last reply ended a long wait with a full window.
     pub(crate) is_congested: bool,
     repeat: Option<Repeat>,
@@ -190,7 +196,7 @@ impl Link {
         while let Some(request) = self.in_flight.pop_front_if(|it| it.serial <= serial) {
             is_lost |= version < request.expected;
             if request.serial == serial {
-                self.note_round_trip(now.since(request.at), was_full);
+                self.note_round_trip(now, now.since(request.at), was_full);
             }
         }
         if is_lost {
@@ -204,9 +210,16 @@ impl Link {
         self.heard = Some((process, version));
     }
 
-    fn note_round_trip(&mut self, sample_ns: u64, was_full: bool) {
+    fn note_round_trip(&mut self, now: Nanos, sample_ns: u64, was_full: bool) {
         let smoothed_ns = self.round_trip_ns.unwrap_or(sample_ns);
         self.round_trip_ns = Some((7 * smoothed_ns + sample_ns) / 8);
+
+        let (since, recent_ns) = self.unloaded.take().unwrap_or((now, sample_ns));
+        if !was_full && now.ms_since(since) >= DISTANCE_MS {
+            self.shortest_round_trip_ns = Some(recent_ns);
+        } else if !was_full {
+            self.unloaded = Some((since, recent_ns.min(sample_ns)));
+        }
 
         let shortest_ns = self.shortest_round_trip_ns.unwrap_or(sample_ns).min(sample_ns);
         self.shortest_round_trip_ns = Some(shortest_ns);
@@ -257,6 +270,23 @@ mod tests {
             });
             assert_eq!(has_room, [true, false], "{round_trip_ms} ms");
         }
+    }
+
+    #[test]
+    fn longer_path_is_learned_only_while_the_window_has_room() {
+        let shortest_ms = [false, true].map(|is_loaded| {
+            let mut link = with_updates(&[]);
+            for round in 0..120 {
+                let sent = Nanos::from_ms(20 * round);
+                link.request(sent, 1, Body::Probe);
+                if is_loaded && round % 40 == 0 {
+                    link.in_flight[0].bytes = 1 << 20;
+                }
+                link.on_reply(sent.plus_ms(20), link.serial, 7, version(1));
+            }
+            link.shortest_round_trip_ns.map(|ns| ns / 1_000_000)
+        });
+        assert_eq!(shortest_ms, [Some(20), Some(0)]);
     }
 
     #[test]
