@@ -5,8 +5,21 @@ use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
 use std::sync::Arc;
 
+/// The number of changes by which a slot is prefetched. The slots are in another order than the cells,
+/// and a large table does not fit into a core's cache.
+const PREFETCH_DISTANCE: usize = 24;
+
 /// The last content of a cell that was copied into the table, with its slot there.
-type Copied = (SaId, u64, usize);
+#[derive(Debug, Clone, Copy)]
+struct Copied {
+    sa: SaId,
+    mark: u64,
+    slot: usize,
+}
+
+impl Copied {
+    const NOTHING: Self = Self { sa: SaId(0), mark: 0, slot: 0 };
+}
 
 #[derive(Debug)]
 struct Worker {
@@ -16,10 +29,37 @@ struct Worker {
     released: u64,
 }
 
+impl Worker {
+    /// Copies the cells that may have changed, writes the numbers of those that have to the start of
+    /// `changed`, and returns their count.
+    ///
+    /// Under load, about every second cell has changed. A branch on that would be mispredicted so
+    /// often that the cache misses in the table could not overlap.
+    fn copy_changes(&mut self, changed: &mut Vec<u32>) -> usize {
+        let mut count = 0;
+
+        self.cells.take_changes(|cell, sa, mark| {
+            if cell >= self.copied.len() {
+                self.copied.resize(cell + 1, Copied::NOTHING);
+                changed.resize(changed.len().max(cell + 1), 0);
+            }
+
+            if let (Some(copy), Some(next)) = (self.copied.get_mut(cell), changed.get_mut(count)) {
+                *next = cell as u32;
+                count += usize::from((copy.sa != sa) | (copy.mark != mark));
+                (copy.sa, copy.mark) = (sa, mark);
+            }
+        });
+        count
+    }
+}
+
 /// Copies the workers' marks into the table, and operates their gates.
 #[derive(Debug)]
 pub(crate) struct Collector {
     workers: Vec<Worker>,
+    /// Room for the numbers of one worker's changed cells.
+    changed: Vec<u32>,
     /// Whether a mark did not fit into the table. No packet is released in the rest of the term.
     has_overflowed: bool,
 }
@@ -27,7 +67,8 @@ pub(crate) struct Collector {
 impl Collector {
     pub(crate) fn new(cells: Vec<Arc<MarkCells>>) -> Self {
         let worker = |cells| Worker { cells, copied: Vec::new(), collected: 0, released: 0 };
-        Self { workers: cells.into_iter().map(worker).collect(), has_overflowed: false }
+        let workers = cells.into_iter().map(worker).collect();
+        Self { workers, changed: Vec::new(), has_overflowed: false }
     }
 
     /// Forgets what was copied, because the table may have been replaced since the last term.
@@ -47,21 +88,28 @@ impl Collector {
         table: &mut Table,
         mut each: impl FnMut(SaId, u64),
     ) -> Option<Vec<u64>> {
-        for Worker { cells, copied, collected, .. } in &mut self.workers {
-            *collected = cells.queued();
-            cells.take_changes(|cell, sa, mark| {
-                if cell >= copied.len() {
-                    copied.resize(cell + 1, (SaId(0), 0, 0));
+        for worker in &mut self.workers {
+            worker.collected = worker.cells.queued();
+
+            let count = worker.copy_changes(&mut self.changed);
+            let changed = self.changed.get(..count).unwrap_or_default();
+
+            for (at, &cell) in changed.iter().enumerate() {
+                if let Some(&ahead) = changed.get(at + PREFETCH_DISTANCE)
+                    && let Some(copy) = worker.copied.get(ahead as usize)
+                {
+                    table.prefetch(copy.slot);
                 }
-                if let Some(known) = copied.get_mut(cell).filter(|it| (it.0, it.1) != (sa, mark)) {
-                    match table.raise(sa, mark, known.2) {
-                        Some(slot) => *known = (sa, mark, slot),
-                        None => self.has_overflowed = true,
-                    }
-                    each(sa, mark);
+
+                let Some(copy) = worker.copied.get_mut(cell as usize) else { continue };
+                match table.raise(copy.sa, copy.mark, copy.slot) {
+                    Some(slot) => copy.slot = slot,
+                    None => self.has_overflowed = true,
                 }
-            });
+                each(copy.sa, copy.mark);
+            }
         }
+
         (!self.has_overflowed).then(|| self.workers.iter().map(|it| it.collected).collect())
     }
 
@@ -113,6 +161,29 @@ mod tests {
 
         collector.begin_term();
         assert_eq!(collector.collect(&mut table, |_, _| {}), Some(vec![1]));
+    }
+
+    #[test]
+    fn every_change_is_copied_once_from_workers_with_different_numbers_of_cells() {
+        let sizes = [1_030, 3, 600];
+        let cells = sizes.map(|size| Arc::new(MarkCells::new(size)));
+        let (mut collector, mut table) = (Collector::new(cells.to_vec()), Table::default());
+
+        for (mark, step) in [(1, 1), (2, 511), (3, 8), (4, 1)] {
+            let mut expected = Vec::new();
+            for (worker, size) in sizes.into_iter().enumerate() {
+                for cell in (0..size).step_by(step) {
+                    let sa = SaId((10_000 * worker + cell + 1) as u64);
+                    cells[worker].queue_packet(cell, sa, mark);
+                    expected.push((sa, mark));
+                }
+            }
+
+            let mut copied = Vec::new();
+            collector.collect(&mut table, |sa, mark| copied.push((sa, mark)));
+            assert_eq!(copied, expected);
+            assert!(expected.iter().all(|(sa, mark)| table.mark(*sa) == Some(*mark)));
+        }
     }
 
     #[test]

@@ -58,7 +58,9 @@ pub enum Encoding {
     Incremental,
 }
 
+/// The alignment keeps a slot within one cache line.
 #[derive(Debug, Clone, Copy)]
+#[repr(align(32))]
 struct Slot {
     sa: SaId,
     mark: u64,
@@ -119,6 +121,11 @@ impl Table {
         let Some(journal) = &mut self.journal else { return };
         let entries_max = JOURNAL_MIN + JOURNAL_PER_SLOT * self.slots.len();
         journal.trim(bases, self.slots.len(), entries_max);
+    }
+
+    #[inline]
+    pub(crate) fn prefetch(&self, slot: usize) {
+        self.slots.get(slot).into_iter().for_each(|slot| holdfast_crypto::prefetch(slot, 1));
     }
 
     /// Raises an SA's mark, and returns its slot, or `None` if the table is full. `hint` saves the

@@ -16,8 +16,12 @@ use holdfast_ipsec::SaId;
 use std::fmt;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 
-/// The number of cells that share a change flag: two cache lines.
+/// The number of cells that share a change flag, and their size in cache lines.
 const GROUP: usize = 8;
+const LINES_PER_GROUP: usize = 2;
+
+/// The number of change flags that are taken together: one cache line.
+const FLAGS_PER_BLOCK: usize = 64;
 
 /// The released ticket of an open gate.
 const OPEN: u64 = u64::MAX;
@@ -171,14 +175,38 @@ impl MarkCells {
 
     /// Calls `each` with the cell, the SA and the mark of every SA whose mark may have changed.
     pub fn take_changes(&self, mut each: impl FnMut(usize, SaId, u64)) {
-        let flags = self.changed.iter().take(self.used_groups.load(Acquire));
-        for (group, flag) in flags.enumerate() {
-            if flag.load(Relaxed) && flag.swap(false, AcqRel) {
+        let used = self.used_groups.load(Acquire);
+
+        for first in (0..used).step_by(FLAGS_PER_BLOCK) {
+            let mut changed = self.take_flags(first, used);
+            while changed != 0 {
+                let group = first + changed.trailing_zeros() as usize;
+                changed &= changed - 1;
+
                 for cell in group * GROUP..(group + 1) * GROUP {
                     self.read(cell).into_iter().for_each(|(sa, mark)| each(cell, sa, mark));
                 }
             }
         }
+    }
+
+    /// Clears a block of flags, and returns a bit for each one that was set.
+    ///
+    /// An atomic swap waits for all earlier loads and stores. If the cells were read between the
+    /// swaps, their transfers from the worker's core could not overlap.
+    fn take_flags(&self, first: usize, end: usize) -> u64 {
+        let flags = self.changed.iter().take(end).skip(first).take(FLAGS_PER_BLOCK);
+
+        let mut changed = 0;
+        for (offset, flag) in flags.enumerate() {
+            if flag.load(Relaxed) && flag.swap(false, AcqRel) {
+                changed |= 1 << offset;
+
+                let cell = self.cells().get((first + offset) * GROUP);
+                cell.into_iter().for_each(|cell| holdfast_crypto::prefetch(cell, LINES_PER_GROUP));
+            }
+        }
+        changed
     }
 
     /// Returns the marks of all SAs that have one.
