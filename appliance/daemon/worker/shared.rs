@@ -55,6 +55,11 @@ pub(super) fn open(
     let (mut reporter, reports) = Reporter::new(sides, own);
     // This can reset the NIC, which must not happen to an owner.
     reporter.turn_lro_off(name);
+    if let Some(error) = interface.merge_refusal() {
+        log::info!(
+            "{name} receives ESP in single frames, because the kernel refuses to merge it: {error}"
+        );
+    }
     if port.driver == Driver::AfXdp {
         log::warn!("driver = \"af_xdp\" no longer has an effect, so you can remove it");
     }

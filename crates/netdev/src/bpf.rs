@@ -50,6 +50,8 @@ pub(crate) enum Helper {
     CloneRedirect = 13,
     Redirect = 23,
     SkbLoadBytes = 26,
+    SocketRelease = 86,
+    SocketAssign = 124,
 }
 
 /// A program under construction. Jumps lead forward, to named labels.
@@ -80,6 +82,11 @@ impl Assembler {
 
     pub(crate) fn add(&mut self, to: Register, from: Register) -> &mut Self {
         self.emit(0x0f, [to, from], 0, 0)
+    }
+
+    /// Converts the port number in a register to network byte order.
+    pub(crate) fn swap_port(&mut self, port: Register) -> &mut Self {
+        self.emit(0xdc, [port, Register::R0], 0, 16)
     }
 
     /// Points a register at a place on the stack.

@@ -5,6 +5,7 @@
 //! parsed, belongs to the kernel.
 
 mod kernel_flows;
+mod merged;
 
 use crate::bpf::Operation::{Add, And, ShiftLeft};
 use crate::bpf::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, Stack};
@@ -15,9 +16,9 @@ use crate::port_ages::{AGE_MAX, FIRST_UDP, PortAges};
 use crate::sys::bpf::{Hook, Map, MapKind, load};
 use crate::{Network, OwnSpis};
 use holdfast_packet::ethernet::{TYPE_ARP, TYPE_IPV4, TYPE_IPV6};
-use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
+use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
-use holdfast_packet::{MacAddr, probe, udp};
+use holdfast_packet::{MacAddr, probe};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -116,6 +117,11 @@ const DATAGRAM: i16 = -112;
 const VALUE: i16 = -120;
 /// The remote and the local address, the remote and the local port, and the protocol of an IPv4 flow.
 const FLOW: i16 = -136;
+const UDP_OFFSET: i16 = FLOW - 8;
+/// A key in the table of the gateway's SAs.
+const SPI_KEY: i16 = UDP_OFFSET - 16;
+const KEY_ESP_SPI: i16 = SPI_KEY + 4;
+const KEY_IKE_SPI: i16 = SPI_KEY + 8;
 
 const CONTEXT: Register = R6;
 /// The offset of the next header in the frame.
@@ -162,7 +168,7 @@ pub(crate) struct Filter {
     kernel_flows: Arc<Map<16>>,
     pub(crate) spis: Arc<OwnSpis>,
     macs: Vec<MacAddr>,
-    tap: Tap,
+    pub(crate) tap: Tap,
     pub(crate) ages: Arc<PortAges>,
 }
 
@@ -286,33 +292,6 @@ impl Filter {
         code.jump_if(R0, Differs, NEIGHBOUR_ADVERTISEMENT, "kernel");
         code.label("both").set(VERDICT, Verdict::Both as i32).label("decided");
         code
-    }
-
-    /// Adds a jump for single packets, merged TCP segments and merged ESP in UDP. They stay in order,
-    /// because they share a ring.
-    ///
-    /// If the kernel cannot describe a merged frame in a virtio header, `tpacket_rcv` drops the frame.
-    /// Many releases also keep its slot, which stops the ring for good. That applies to SCTP, to UDP
-    /// fragmentation offload, and before Linux 6.2 to all UDP. For a TAP device, the kernel splits such
-    /// a frame itself.
-    fn jump_if_fit_for_ring(&self, code: &mut Assembler, label: &'static str) {
-        code.load(R0, U32, CONTEXT, SKB_SEGMENT_SIZE).jump_if(R0, Equal, 0, label);
-        code.load(R0, U8, Stack, KEY_PROTOCOL).jump_if(R0, Equal, PROTOCOL_TCP.into(), label);
-        if self.tap.takes_esp {
-            return;
-        }
-        code.jump_if(R0, Differs, PROTOCOL_UDP.into(), "unfit");
-        code.jump_if(VERDICT, Differs, Verdict::Tunnel as i32, "unfit");
-        // A program cannot see the kind of offload. But only in separate datagrams does the SPI repeat
-        // with another sequence number.
-        let (first, second) = (NEXT_HEADER, NEXT_HEADER + 8);
-        read_or(code.apply(OFFSET, Add, udp::HEADER_LEN as i32), first, 8, "unfit");
-        code.load(R0, U32, CONTEXT, SKB_SEGMENT_SIZE).add(OFFSET, R0);
-        read_or(code, second, 8, "unfit");
-        code.load(R0, U64, Stack, first).load(R1, U64, Stack, second);
-        code.jump_if_equal([R0, R1], "unfit");
-        code.load(R0, U32, Stack, first).load(R1, U32, Stack, second);
-        code.jump_if(R0, Equal, 0, "unfit").jump_if_equal([R0, R1], label).label("unfit");
     }
 
     /// Adds the code for the link layer, which falls through for IPv4.

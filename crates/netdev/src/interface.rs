@@ -6,6 +6,7 @@
 use crate::filter::{Filter, Tap};
 use crate::host_link::HostLink;
 use crate::ingress::{Egress, Ingress};
+use crate::merge_request::MergeRequest;
 use crate::netlink::Link;
 use crate::offloads::damages_merged_udp;
 use crate::packet_ring::{self, PacketRing};
@@ -37,7 +38,7 @@ pub struct Options<'a> {
     pub virtual_macs: Vec<MacAddr>,
     /// Whether all multicast frames are needed, for IPv6 neighbour discovery.
     pub all_multicast: bool,
-    /// Whether ESP in UDP is sent in merged frames, if the kernel can split them.
+    /// Whether ESP in UDP is sent and received in merged frames, if the kernel can handle them.
     pub merges_esp: bool,
     /// Whether peers reach the machine through this interface's queues.
     pub reaches_host: bool,
@@ -67,6 +68,7 @@ pub struct Interface {
     pub(crate) filter: Arc<Filter>,
     pub(crate) _egress: Option<Egress>,
     pub(crate) _ingress: Ingress,
+    merge_request: Option<io::Result<MergeRequest>>,
     packet_sockets: Vec<OwnedFd>,
     losses: Arc<Losses<AtomicU64>>,
 }
@@ -105,6 +107,7 @@ impl Interface {
             filter: Arc::clone(&filter),
             _ingress: ingress.map_err(cannot("attach the tc ingress filter"))?,
             _egress: None,
+            merge_request: None,
             packet_sockets: Vec::new(),
             losses,
         };
@@ -113,6 +116,8 @@ impl Interface {
         interface._egress = Some(egress.map_err(cannot("attach the tc egress filter"))?);
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         let joins_esp = options.merges_esp && has_merged_udp && !damages_merged_udp(&release);
+        interface.merge_request = joins_esp.then(|| MergeRequest::new(&filter, options.name));
+
         let mut queues = Vec::new();
         for ring in rings {
             interface.packet_sockets.push(ring.socket.try_clone()?);
@@ -136,6 +141,11 @@ impl Interface {
     /// Returns the interface's MAC address.
     pub const fn mac(&self) -> MacAddr {
         self.mac
+    }
+
+    /// Returns the error with which the kernel has refused to merge received ESP. That only costs speed.
+    pub fn merge_refusal(&self) -> Option<&io::Error> {
+        self.merge_request.as_ref()?.as_ref().err()
     }
 
     /// Adds or removes the NIC's filters for the virtual MAC addresses.

@@ -9,7 +9,7 @@ use crate::netlink::Route;
 use crate::port_guard::PortGuard;
 use crate::sockets::{self, Socket};
 use crate::stray_ike::{IkeWatch, StrayIke};
-use crate::{Claims, Interface, OwnSpis, cannot, netlink};
+use crate::{Claims, Interface, OwnSpis, cannot, device, netlink};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::route::MachineRoute;
 use std::collections::BTreeMap;
@@ -168,6 +168,9 @@ impl Keeper {
             self.rules.filter.expire_ike_flows();
             self.next_expiry = Instant::now() + IKE_FLOW_LIFETIME;
         }
+
+        // This fails only once the first worker has closed the device.
+        let _ = device::keep_up(self.rules.filter.tap.index);
 
         let reserved = self.reservation.follow(claims.host_ports.as_ref());
         self.cluster_ports.set(&claims.cluster_ports, claims.has_earlier_members);

@@ -41,6 +41,7 @@ mod host_ports;
 mod ingress;
 mod interface;
 mod keeper;
+mod merge_request;
 pub mod netlink;
 mod offloads;
 mod own_spis;

@@ -9,7 +9,7 @@ use crate::packet_ring::{PacketRing, RingWatch, Slot};
 use crate::port_ages::PortAges;
 use crate::sys::send_batch;
 use holdfast_packet::virtio::{EspRun, HEADER_LEN, Headers, Merged, Offload, Run, Segment};
-use holdfast_packet::{ArrayVec, BURST, MacAddr, PacketBuf, ethernet, icmp, ipv4};
+use holdfast_packet::{ArrayVec, BURST, MacAddr, PacketBuf, ethernet, icmp, ipv4, udp};
 use rustix::event::epoll;
 use rustix::io::{read, readv};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -261,6 +261,7 @@ impl Queue {
             let (headers, len, skipped) = may_join
                 .then(|| join(rest, link.clone(), joins_esp))
                 .flatten()
+                .or_else(|| with_checksum(rest.first().filter(|_| joins_esp)?))
                 .unwrap_or_else(|| (Headers::from_iter([0; HEADER_LEN]), 1, link.start));
             messages.push((headers, next..next + len, skipped));
             next += len;
@@ -361,4 +362,29 @@ fn join(frames: &[&[u8]], link: Range<usize>, joins_esp: bool) -> Option<(Header
     let others = segments.take_while(|next| run.append(*next)).count();
     (others > 0)
         .then(|| (run.headers(&ethernet[link]), 1 + others, ethernet.len() + run.headers_len()))
+}
+
+/// Gives a single datagram from the port for NAT traversal the UDP checksum that joined ones get, and
+/// returns the same as [`join`]. A receiving Linux would let a datagram without one overtake those that
+/// it is merging.
+fn with_checksum(frame: &[u8]) -> Option<(Headers, usize, usize)> {
+    let link = ethernet::View::parse(frame).ok()?;
+    let ip = ipv4::View::parse(link.payload()).ok()?;
+    let is_plain_udp = link.ether_type() == ethernet::TYPE_IPV4
+        && ip.header_len() == ipv4::HEADER_LEN
+        && ip.protocol() == ipv4::PROTOCOL_UDP
+        && !ip.is_fragment();
+
+    let (header, payload) = ip.payload().split_first_chunk::<{ udp::HEADER_LEN }>()?;
+    let destination_port = u16::from_be_bytes([header[2], header[3]]);
+    let ports = udp::Repr { source_port: udp::PORT_NAT_TRAVERSAL, destination_port };
+    if !is_plain_udp || *header != ports.bytes_without_checksum(payload.len()) {
+        return None;
+    }
+
+    let kept = &frame[..ethernet::HEADER_LEN + ipv4::HEADER_LEN];
+    let mut headers = Headers::from_iter([0; HEADER_LEN]);
+    headers.extend(kept.iter().copied());
+    headers.extend(ports.bytes(ip.source(), ip.destination(), payload));
+    Some((headers, 1, kept.len() + udp::HEADER_LEN))
 }

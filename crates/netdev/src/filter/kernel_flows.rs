@@ -4,9 +4,10 @@
 //! gateway's peers, both tunnels have the same addresses and ports, and only their SPIs differ.
 
 use super::{
-    CONTEXT, FLOW, FLOWS_MAX, FRAME, Filter, IP, KEY, KEY_PORT, KEY_PROTOCOL, KEY_VERSION,
-    NEXT_HEADER, OFFSET, SKB_PRIORITY, SKB_SEGMENT_SIZE, TC_CONTINUE, VALUE, VERDICT, Verdict,
-    flow_key, ipv4_key, ipv6, prologue, read, read_or, wire,
+    CONTEXT, FLOW, FLOWS_MAX, FRAME, Filter, IP, KEY, KEY_ESP_SPI, KEY_IKE_SPI, KEY_PORT,
+    KEY_PROTOCOL, KEY_VERSION, NEXT_HEADER, OFFSET, SKB_PRIORITY, SKB_SEGMENT_SIZE, SPI_KEY,
+    TC_CONTINUE, UDP_OFFSET, VALUE, VERDICT, Verdict, flow_key, ipv4_key, ipv6, prologue, read,
+    read_or, wire,
 };
 use crate::bpf::Operation::{Add, And};
 use crate::bpf::Register::{R0, R1, R2, R3, R4, Stack};
@@ -23,12 +24,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// Further places on the stack. The UDP payload replaces the IP header once [`FLOW`] is complete.
+/// The UDP payload replaces the IP header on the stack once [`FLOW`] is complete.
 const PAYLOAD: i16 = IP;
-const UDP_OFFSET: i16 = FLOW - 8;
-const SPI_KEY: i16 = UDP_OFFSET - 16;
-const KEY_ESP_SPI: i16 = SPI_KEY + 4;
-const KEY_IKE_SPI: i16 = SPI_KEY + 8;
 
 /// The length field of a UDP header at [`PAYLOAD`], and its value in a NAT keepalive.
 const UDP_LENGTH: i16 = PAYLOAD + 4;

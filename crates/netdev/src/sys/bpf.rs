@@ -47,6 +47,7 @@ pub(crate) enum MapKind {
     Programs = 3,
     LeastRecentlyUsed = 9,
     LongestPrefix = 11,
+    Sockets = 15,
 }
 
 /// A map from keys of `KEY` bytes to 32-bit values.
@@ -122,7 +123,11 @@ impl<const KEY: usize> Map<KEY> {
 pub(crate) enum Hook {
     Socket = 1,
     TrafficControl = 3,
+    SocketLookup = 30,
 }
+
+/// The kind of link that attaches a [`Hook::SocketLookup`] program to a network namespace.
+pub(crate) const LINK_SOCKET_LOOKUP: u32 = 36;
 
 /// Loads a program. A refusal includes the verifier's reason.
 pub(crate) fn load(hook: Hook, instructions: &[[u8; 8]]) -> io::Result<OwnedFd> {
@@ -134,7 +139,9 @@ pub(crate) fn load(hook: Hook, instructions: &[[u8; 8]]) -> io::Result<OwnedFd> 
     attributes.extend(address_of(log.as_mut_ptr()));
     // The kernel version and the flags are unused. The name follows them.
     attributes.extend([0; 8]);
-    attributes.extend(b"holdfast");
+    attributes.extend(b"holdfast\0\0\0\0\0\0\0\0");
+    // No NIC runs the program. Only a lookup must declare its kind of link.
+    attributes.extend(words(&[0, if hook == Hook::SocketLookup { LINK_SOCKET_LOOKUP } else { 0 }]));
     // SAFETY: the addresses are those of the counted instructions, of a C string and of the log. The
     // command returns a descriptor.
     unsafe { create(PROGRAM_LOAD, &attributes) }.map_err(|error| {
@@ -144,13 +151,9 @@ pub(crate) fn load(hook: Hook, instructions: &[[u8; 8]]) -> io::Result<OwnedFd> 
     })
 }
 
-/// Attaches a program to an interface until the returned descriptor is closed.
-pub(crate) fn link(
-    program: &OwnedFd,
-    interface: u32,
-    kind: u32,
-    flags: u32,
-) -> io::Result<OwnedFd> {
+/// Attaches a program until the returned descriptor is closed. The target is the index of an interface,
+/// or the descriptor of a network namespace.
+pub(crate) fn link(program: &OwnedFd, target: u32, kind: u32, flags: u32) -> io::Result<OwnedFd> {
     // SAFETY: the command has no addresses, and returns a descriptor.
-    unsafe { create(LINK_CREATE, &words(&[number(program), interface, kind, flags])) }
+    unsafe { create(LINK_CREATE, &words(&[number(program), target, kind, flags])) }
 }

@@ -161,8 +161,8 @@ section! {
         values: "", default: Word("auto"), level: Original, content: Public, access: Neutral,
         change: Restart;
 
-    /// Lets a shared interface send ESP in UDP in merged frames, which is faster and gives each
-    /// datagram a UDP checksum.
+    /// Lets a shared interface send and receive ESP in UDP in merged frames, which is faster and gives
+    /// each sent datagram a UDP checksum.
     MERGE_ESP => name: "merge_esp", aliases: &[], kind: Boolean, values: "", default: Flag(true),
         level: Original, content: Public, access: Neutral, change: Restart;
 
