@@ -7,6 +7,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_eap::Question;
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, Spi};
 
+use crate::codec::Header;
 use crate::{IkeSpi, Refusal, RefusedPeer, SessionEvent, SessionFact};
 
 /// One UDP datagram with an IKE message or a NAT keepalive, from or to a peer.
@@ -35,6 +36,12 @@ impl Datagram {
     #[must_use]
     pub fn is_keepalive(&self) -> bool {
         self.payload == [KEEPALIVE]
+    }
+
+    /// Returns the SPI by which the receiver knows this message's IKE SA.
+    #[must_use]
+    pub fn receiver_spi(&self) -> Option<IkeSpi> {
+        Header::parse(&self.payload).ok().map(|(header, _)| header.own_spi())
     }
 }
 

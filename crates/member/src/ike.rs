@@ -165,12 +165,18 @@ impl Member {
 
     /// Passes a datagram that came from the MAC address `host` to IKE, if IKE may handle it now.
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, host: MacAddr) {
-        let known =
-            self.takes_logins() || self.exchanges.ike_runs() && self.ike.knows_sa_of(datagram);
-        if !self.cx.is_active_owner(now)
-            || !known
-            || waits_for_members(&self.cx, &self.ike, now, datagram)
+        if !self.cx.is_active_owner(now) || !self.exchanges.ike_runs() {
+            return;
+        }
+        if !self.sas.are_loaded()
+            && let Some(spi) = datagram.receiver_spi()
         {
+            let spi = holdfast_cluster::IkeSpi(spi.0);
+            self.sas.restore_now(&mut self.cx, &mut self.ike, &self.tables, now, spi);
+        }
+
+        let known = self.takes_logins() || self.ike.knows_sa_of(datagram);
+        if !known || waits_for_members(&self.cx, &self.ike, now, datagram) {
             return;
         }
         let source = self.ike.source_of(datagram);

@@ -220,7 +220,8 @@ impl Sas {
     }
 
     pub(crate) fn adoption_due(&self) -> Option<Nanos> {
-        self.adoption.due()
+        // Nothing waits for the adoption, but logins wait for the loading.
+        self.adoption.due().filter(|_| self.are_loaded())
     }
 
     pub(crate) fn sessions_due(&self, cx: &Context) -> Option<Nanos> {

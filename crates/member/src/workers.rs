@@ -85,6 +85,7 @@ impl Member {
             WorkerEvent::Retired(Retired::Inbound(sa)) if cx.is_owner() && !sas.has(sa.id()) => {
                 self.marks.forget(sa.id())
             }
+            WorkerEvent::Retired(Retired::Resumed(_)) => sas.on_resumed(now, worker),
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
             WorkerEvent::Counted { request_id: dpd::QUERY_ID, sas: counts } => {

@@ -63,9 +63,7 @@ impl Ike {
     pub fn knows_sa_of(&self, datagram: &Datagram) -> bool {
         let is_recorded =
             |spi| self.responder.half_open.get(spi).is_some_and(HalfOpen::is_recorded);
-        Header::parse(&datagram.payload).is_ok_and(|(header, _)| {
-            self.has_ike_sa(header.own_spi()) || is_recorded(header.own_spi())
-        })
+        datagram.receiver_spi().is_some_and(|spi| self.has_ike_sa(spi) || is_recorded(spi))
     }
 
     /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey

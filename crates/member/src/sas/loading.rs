@@ -4,8 +4,11 @@
 //! heartbeats are answered. The Child SAs are reviewed first. One that needs a renewal is reviewed at
 //! its first packet, and its IKE SA is then restored ahead of the others.
 //!
-//! Meanwhile, IKE handles the messages of restored IKE SAs and drops the others, which peers
-//! retransmit.
+//! The slices begin when the workers have resumed all SAs, which they do after any backlog. Where the
+//! controller shares a core with a worker, it would otherwise delay the first packets.
+//!
+//! A message restores its IKE SA at once. Logins are dropped until all SAs are restored, and peers
+//! retransmit them.
 
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
@@ -31,17 +34,30 @@ pub(crate) struct Loading {
     /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
     /// queue.
     loaded_ike_sas: BTreeSet<IkeSpi>,
+    /// The workers that are still resuming their SAs, for which the first slice waits.
+    resuming: BTreeSet<u32>,
     slices: Slices,
 }
 
-/// The pause between batches of SAs that are loaded after a failover. It leaves three quarters of the
+/// The pause between batches of SAs that are loaded after a failover. It leaves two thirds of the
 /// control thread's time for messages, and for the workers where they share its core.
-const PAUSE: Pause = Pause { times: 3, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
+const PAUSE: Pause = Pause { times: 2, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
-    /// Schedules all replicated SAs.
-    pub(crate) fn everything(state: &State) -> Self {
-        Self { unlisted: state.children().len() + state.ike_sas().len(), ..Self::default() }
+    /// Schedules all replicated SAs for an owner with this number of `workers`.
+    pub(crate) fn everything(now: Nanos, state: &State, workers: u32) -> Self {
+        let unlisted = state.children().len() + state.ike_sas().len();
+        let wait_ms = (unlisted / limits::LOAD_RECORDS_PER_WAIT_MS) as u64;
+        let slices = Slices::starting_at(now.plus_ms(wait_ms.min(limits::LOAD_WAIT_MS_MAX)));
+
+        Self { unlisted, resuming: (0..workers).collect(), slices, ..Self::default() }
+    }
+
+    /// Notes that a worker has resumed all of its SAs.
+    pub(crate) fn on_resumed(&mut self, now: Nanos, worker: u32) {
+        if self.resuming.remove(&worker) && self.resuming.is_empty() {
+            self.slices = Slices::starting_at(now);
+        }
     }
 
     /// Fills the queues at their first use, so that the takeover does not wait for it. No SA is created
@@ -71,6 +87,11 @@ impl Loading {
         self.children.binary_search(&spi).is_ok() && self.loaded.insert(spi)
     }
 
+    /// Marks an IKE SA as restored ahead of its turn. Returns whether it was still waiting.
+    pub(crate) fn take_ike_sa(&mut self, ike: IkeSpi) -> bool {
+        self.ike_sas.binary_search(&ike).is_ok() && self.loaded_ike_sas.insert(ike)
+    }
+
     /// Moves an IKE SA to the front of the loading queue, because its peer has sent a packet.
     pub(crate) fn hurry(&mut self, ike: IkeSpi) {
         // An IKE SA that is already in use must not be set back to its record.
@@ -91,8 +112,11 @@ impl Loading {
 
     /// Returns whether to load the next batch of SAs after a failover now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
-        let more = !self.is_done();
-        self.slices.begin(now, PAUSE, more)
+        let begins = self.slices.begin(now, PAUSE, !self.is_done());
+        if begins {
+            self.resuming.clear();
+        }
+        begins
     }
 
     /// Returns the number of Child SAs and IKE SAs that remain to be loaded after a failover.
@@ -199,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_sas_after_failover_takes_a_quarter_of_the_control_threads_time() {
+    fn loading_sas_after_failover_takes_a_third_of_the_control_threads_time() {
         let children = (256..100_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
         let (mut now, mut slices_us, mut messages_us) = (Nanos::from_secs(10), 0, 0);
@@ -216,13 +240,13 @@ mod tests {
             now = now.plus_us(spent_us);
         }
         assert!(
-            messages_us + 3_000 >= 3 * slices_us,
+            messages_us + 2_000 >= 2 * slices_us,
             "{slices_us} us of {}",
             now.since(start) / 1_000
         );
         assert!(
-            messages_us <= 3 * slices_us + slices_us / 10,
-            "loading gets about a quarter of the time"
+            messages_us <= 2 * slices_us + slices_us / 10,
+            "loading gets about a third of the time"
         );
     }
 

@@ -30,6 +30,11 @@ pub(crate) struct Slices {
 }
 
 impl Slices {
+    /// Returns a schedule whose first batch is due at `due`.
+    pub(crate) const fn starting_at(due: Nanos) -> Self {
+        Self { begun: None, due }
+    }
+
     /// Returns when to call [`begin`](Self::begin) for the next batch, if background work remains.
     pub(crate) fn due(&self) -> Nanos {
         self.begun.unwrap_or(self.due)

@@ -14,7 +14,7 @@ use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
 use crate::sas::resumption::Resumption;
 use crate::scheduler::Walk;
-use holdfast_cluster::HorizonKind;
+use holdfast_cluster::{HorizonKind, IkeSpi};
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
 use holdfast_ipsec::Spi;
@@ -34,7 +34,7 @@ impl Sas {
         self.discard_sas(engine, &mut cx.out);
         self.is_planned = is_planned;
         self.renewals = Renewals::begin(seed);
-        self.loading = Loading::everything(cx.replica.state());
+        self.loading = Loading::everything(now, cx.replica.state(), cx.config.workers());
         // The first packets must not wait for a batch of the loading.
         cx.budget.fill_turn(cx.replica.state().children().len());
         self.adoption = Adoption::takeover(now, cx.replica.state());
@@ -45,6 +45,11 @@ impl Sas {
         (self.ambiguous, self.volumes) = (resumption.ambiguous, resumption.volumes);
         let (term, sas) = (cx.replica.term(), Arc::new(resumption.sas));
         cx.out.command_all(|| WorkerCommand::Resume { term, sas: Arc::clone(&sas) });
+    }
+
+    /// Notes that a worker has given all of its SAs those numbers.
+    pub(crate) fn on_resumed(&mut self, now: Nanos, worker: u32) {
+        self.loading.on_resumed(now, worker);
     }
 
     /// Reviews a Child SA ahead of its turn, because its worker has reported a packet.
@@ -84,6 +89,38 @@ impl Sas {
         self.load_children(cx, tables, now, &slice);
         let slice = self.loading.next_ike_sas();
         cx.budget.spend(slice.len() * limits::LOAD_IKE_SA_STEPS);
+        self.restore_ike_sas(cx, engine, now, &slice);
+    }
+
+    /// Restores an IKE SA ahead of its turn, because a message names it. Anyone can send such a
+    /// message, but each SA is restored only once.
+    pub(crate) fn restore_now(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        tables: &TablesKeeper,
+        now: Nanos,
+        ike: IkeSpi,
+    ) {
+        self.loading.list(cx.replica.state());
+        if !self.loading.take_ike_sa(ike) {
+            return;
+        }
+
+        let children = cx.replica.state().children_of(ike);
+        let unreviewed: Vec<Spi> = children.filter(|spi| self.loading.take(*spi)).collect();
+        self.load_children(cx, tables, now, &unreviewed);
+
+        self.restore_ike_sas(cx, engine, now, &[ike]);
+    }
+
+    fn restore_ike_sas(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        now: Nanos,
+        slice: &[IkeSpi],
+    ) {
         let state = cx.replica.state();
         let exported = |behind: bool| {
             slice.iter().filter_map(move |spi| {
@@ -97,12 +134,12 @@ impl Sas {
         for error in errors {
             let reason = error.to_string();
             if let IkeError::Restore(spi, _) = error {
-                unreadable.push((holdfast_cluster::IkeSpi(spi.0), reason.clone()));
+                unreadable.push((IkeSpi(spi.0), reason.clone()));
             }
             cx.out.event(MemberEvent::IkeUnreadable { reason });
         }
         let state = cx.replica.state();
-        for ike in &slice {
+        for ike in slice {
             // While a peer is being searched for, its IKE SA's record is not updated, so it may
             // list Child SAs that have ended.
             let ended = |spi| state.child(spi).is_none();
@@ -117,7 +154,7 @@ impl Sas {
                 engine.note_replacement(child, old);
             }
         }
-        self.adoption.ike_established(&slice, unreadable);
+        self.adoption.ike_established(slice, unreadable);
     }
 
     fn load_children(
