@@ -129,12 +129,7 @@ pub const FRONT_LEN: usize = 8;
 #[inline]
 #[must_use]
 pub const fn from_partial_sum(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] {
-    let front = u64::from_ne_bytes(front);
-    // Adding the rotated value leaves the sum of both halves, including the carry, in the upper
-    // half. Each step halves the width.
-    let sum = (front.wrapping_add(front.rotate_left(32)) >> 32) as u32;
-    let sum = sum.wrapping_add(sum.rotate_left(16)) >> 16;
-    let sum = sum + u16::from_ne_bytes(rest) as u32;
+    let sum = fold(u64::from_ne_bytes(front)) as u32 + u16::from_ne_bytes(rest) as u32;
     (!(sum + (sum >> 16)) as u16).to_ne_bytes()
 }
 

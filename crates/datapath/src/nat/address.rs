@@ -270,17 +270,17 @@ impl<'a> Mapped<'a> {
 
     #[inline(always)]
     pub(super) fn state(self) -> State {
-        State(self.slot.state.load(Acquire))
+        self.slot.state()
     }
 
     #[inline(always)]
     pub(super) fn remote(self) -> Endpoint {
-        Endpoint(self.slot.remote.load(Relaxed))
+        self.slot.remote()
     }
 
     #[inline(always)]
     pub(super) fn target(self) -> Ipv4Addr {
-        self.ports().targets[self.offset()].load(Relaxed).into()
+        self.ports().target(self.offset())
     }
 
     #[inline(always)]
@@ -298,9 +298,7 @@ impl<'a> Mapped<'a> {
 
     #[inline(always)]
     pub(super) fn has_key(self, key: &Key) -> bool {
-        self.holder == key.holder
-            && self.state().without_flags() == key.state
-            && (!key.state.is_for(Purpose::Target) || self.remote() == key.remote)
+        self.holder == key.holder && key.matches(self.state(), self.remote())
     }
 
     /// Records a packet from the inner endpoint to `remote`.

@@ -1,6 +1,6 @@
 //! The memory of a block of NAT ports.
 
-use crate::nat::mapping::Protocol;
+use crate::nat::mapping::{Endpoint, Protocol, State};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -29,6 +29,18 @@ pub(super) struct Slot {
     pub(super) remote: AtomicU64,
 }
 
+impl Slot {
+    #[inline(always)]
+    pub(super) fn state(&self) -> State {
+        State(self.state.load(Acquire))
+    }
+
+    #[inline(always)]
+    pub(super) fn remote(&self) -> Endpoint {
+        Endpoint(self.remote.load(Relaxed))
+    }
+}
+
 /// The mappings of one protocol in a block.
 #[derive(Debug)]
 pub(super) struct Ports {
@@ -44,6 +56,11 @@ pub(super) struct Ports {
 }
 
 impl Ports {
+    #[inline(always)]
+    pub(super) fn target(&self, offset: usize) -> Ipv4Addr {
+        self.targets[offset].load(Relaxed).into()
+    }
+
     /// Takes a free port, which `random` selects, and returns its offset in the block.
     pub(super) fn take(&self, random: u32, skipped: u64) -> Option<u16> {
         let start = random % u64::BITS;

@@ -351,6 +351,13 @@ impl Key {
         Some(Self { holder, protocol, state, remote })
     }
 
+    /// Returns whether one of the holder's mappings, with this state and remote endpoint, has this key.
+    #[inline(always)]
+    pub(super) fn matches(&self, state: State, remote: Endpoint) -> bool {
+        state.without_flags() == self.state
+            && (remote == self.remote || !self.state.is_for(Purpose::Target))
+    }
+
     #[inline(always)]
     pub(super) const fn hash(&self, seed: u64) -> u64 {
         let service = if self.state.is_for(Purpose::Target) { self.remote.0 } else { 0 };

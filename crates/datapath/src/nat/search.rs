@@ -14,23 +14,34 @@ use holdfast_crypto::prefetch_near;
 use holdfast_packet::napt::Plain;
 use holdfast_packet::{BURST, PackedFlow};
 use std::net::Ipv4Addr;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 struct Search<'a> {
     key: Key,
     address: &'a Address,
     hash: u64,
-    /// The port that the index suggests.
-    port: u16,
-    /// The mappings of that port's block, if the block belongs to the key's holder.
-    ports: Option<&'a Ports>,
+    /// The port that the index suggests, if it belongs to the key's holder.
+    candidate: Option<Candidate<'a>>,
 }
 
 impl Search<'_> {
     #[inline(never)]
-    fn note_request(&self, flags: u8) {
-        let mapped = self.address.port(self.key.protocol, self.port);
+    fn note_request(&self, port: u16, flags: u8) {
+        let mapped = self.address.port(self.key.protocol, port);
         mapped.into_iter().for_each(|it| it.note_request(self.key.remote, flags));
+    }
+}
+
+/// A port with the mappings of its block. It is smaller than a `Mapped`, and so stays in registers.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    port: u16,
+    ports: &'a Ports,
+}
+
+impl Candidate<'_> {
+    #[inline(always)]
+    const fn offset(self) -> usize {
+        self.port as usize % PORTS
     }
 }
 
@@ -58,7 +69,7 @@ impl<'a> Searches<'a> {
     ) -> Option<SearchId> {
         let (key, id) = (Key::of(holder, flow, purpose)?, SearchId(self.0.len() as u8));
         let hash = key.hash(address.seed);
-        self.0.try_push(Search { key, address, hash, port: 0, ports: None }).ok().map(|()| id)
+        self.0.try_push(Search { key, address, hash, candidate: None }).ok().map(|()| id)
     }
 
     /// Finds the ports of all searches. A prefetch holds up the CPU until its page is found, so
@@ -66,19 +77,19 @@ impl<'a> Searches<'a> {
     #[inline(never)]
     pub(super) fn run(&mut self) {
         self.0.iter().for_each(|search| search.address.prefetch_hints(search.hash));
-        for Search { key, address, hash, port, ports } in &mut self.0 {
-            *port = address.candidates(*hash).next().unwrap_or(0);
-            if let Some(mapped) = address.port(key.protocol, *port)
+        for Search { key, address, hash, candidate } in &mut self.0 {
+            if let Some(port) = address.candidates(*hash).next()
+                && let Some(mapped) = address.port(key.protocol, port)
                 && mapped.holder == key.holder
             {
-                *ports = Some(mapped.ports());
+                *candidate = Some(Candidate { port, ports: mapped.ports() });
             }
         }
-        for Search { key, port, ports, .. } in &self.0 {
-            let (Some(ports), offset) = (ports, usize::from(*port) % PORTS) else { continue };
-            prefetch_near(&ports.slots[offset], 1);
+        for Search { key, candidate, .. } in &self.0 {
+            let Some(candidate) = candidate else { continue };
+            prefetch_near(&candidate.ports.slots[candidate.offset()], 1);
             if key.state.is_for(Purpose::Target) {
-                prefetch_near(&ports.targets[offset], 1);
+                prefetch_near(&candidate.ports.targets[candidate.offset()], 1);
             }
         }
     }
@@ -86,17 +97,14 @@ impl<'a> Searches<'a> {
     /// Returns the mapping that a search has found. Without one, the slow path has to look further.
     #[inline(always)]
     pub(crate) fn found(&self, SearchId(at): SearchId) -> Option<Found<'_>> {
-        let search @ Search { key, port, ports, .. } = self.0.get(usize::from(at))?;
-        let ports = (*ports)?;
-        let slot = &ports.slots[usize::from(*port) % PORTS];
-        let state = State(slot.state.load(Acquire));
-        if state.without_flags() != key.state {
-            return None;
-        }
-        if slot.remote.load(Relaxed) == key.remote.0 {
-            return Some(Found { search, ports, noted: state });
-        }
-        (!state.is_for(Purpose::Target)).then_some(Found { search, ports, noted: State::FREE })
+        let search = self.0.get(usize::from(at))?;
+        let candidate = search.candidate?;
+
+        let slot = &candidate.ports.slots[candidate.offset()];
+        let (state, remote) = (slot.state(), slot.remote());
+        let noted = if remote == search.key.remote { state } else { State::FREE };
+
+        search.key.matches(state, remote).then_some(Found { search, candidate, noted })
     }
 }
 
@@ -104,7 +112,7 @@ impl<'a> Searches<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Found<'a> {
     search: &'a Search<'a>,
-    ports: &'a Ports,
+    candidate: Candidate<'a>,
     /// The state that the mapping has recorded for this flow, or [`State::FREE`] if its first remote
     /// endpoint is another one. Only a SYN clears flags, so this serves for all other packets of a run.
     noted: State,
@@ -114,7 +122,7 @@ impl Found<'_> {
     /// Returns the address from which NAT delivery accepts replies.
     #[inline(always)]
     pub(crate) fn target(self) -> Ipv4Addr {
-        self.ports.targets[usize::from(self.search.port) % PORTS].load(Relaxed).into()
+        self.candidate.ports.target(self.candidate.offset())
     }
 
     /// Records a packet of the flow, translates its source, and addresses it to `target`. Without a
@@ -133,11 +141,11 @@ impl Found<'_> {
 
     #[inline(always)]
     fn translate(self, packet: &mut Plain<'_>, to: Endpoint) {
-        let (Self { search, noted, .. }, flags) = (self, packet.tcp_flags());
-        let from = Endpoint::new(search.address.address, search.port);
+        let (Self { search, candidate, noted }, flags) = (self, packet.tcp_flags());
+        let from = Endpoint::new(search.address.address, candidate.port);
         packet.set_flow(from.flow_to(to, packet.flow().protocol()));
         if noted.after_request(flags) != noted {
-            search.note_request(flags);
+            search.note_request(candidate.port, flags);
         }
     }
 }
