@@ -2,7 +2,7 @@
 //! packets lost at a start from idle, a rekey, a switchover and a kill. `perf/README.md` describes
 //! the method. With `--mixed`, the same rig runs the benchmark in [`mixed`], and with
 //! `--nat-flows` the benchmark in [`nat`]. `--against` selects [`compare`], and `--followers`
-//! selects [`followers`].
+//! selects [`followers`]. `--shared` selects [`shared`], which has a rig of its own.
 //!
 //! ```text
 //!   swarm ==IKE over the testbed's network==> holdfastd x 3 <==Raft==>     bare worker
@@ -34,8 +34,10 @@ mod packet;
 mod report;
 mod results;
 mod rig;
+mod shared;
 mod switch;
 mod tape;
+mod threads;
 mod traffic;
 mod trial;
 
@@ -92,15 +94,18 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["mixed", "against", "followers"])]
     relaxed: bool,
     /// Measure the cycles per packet with mixed traffic instead, as ./perf/run mixed does.
-    #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]
+    #[arg(long, group = "large", conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]
     mixed: bool,
     /// Measure commit times and the lease while peers open 100000 NAT flows a second instead,
     /// or as many as --mpps says.
     #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "memory_mb", "mixed", "json", "results"])]
     nat_flows: bool,
-    /// With --mixed, connect this many peers.
-    #[arg(long, requires = "mixed", default_value_t = mixed::TUNNELS, value_parser = clap::value_parser!(u32).range(1_000..=100_000))]
-    tunnels: u32,
+    /// Measure the parts that the workers share with this daemon instead, as ./perf/run shared does.
+    #[arg(long, group = "large", value_name = "FILE", conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "memory_mb", "nat_flows", "against", "followers"])]
+    shared: Option<PathBuf>,
+    /// Connect this many peers [default: 10000 with --mixed, 100000 with --shared].
+    #[arg(long, requires = "large", value_parser = clap::value_parser!(u32).range(1_000..=100_000))]
+    tunnels: Option<u32>,
     /// With --mixed, time this many slices of each kind of traffic.
     #[arg(long, requires = "mixed", default_value_t = mixed::SLICES, value_parser = clap::value_parser!(u8).range(1..))]
     slices: u8,
@@ -187,6 +192,9 @@ fn perform(arguments: &Arguments) -> Result {
     clean_up_orphans()?;
     if arguments.nat_flows {
         return nat::run(arguments);
+    }
+    if let Some(daemon) = &arguments.shared {
+        return shared::run(arguments, daemon);
     }
     if arguments.mixed {
         return mixed::run(arguments);

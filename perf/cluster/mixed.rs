@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-pub(crate) const TUNNELS: u32 = 10_000;
+const TUNNELS: u32 = 10_000;
 pub(crate) const SLICES: u8 = 15;
 pub(crate) const TARGETS: u8 = 3;
 /// The DPDK memory of each member, in MiB. `perf/cluster/run` reserves it for all of them.
@@ -91,7 +91,7 @@ impl Site {
             population: workload.population(),
         };
         let mut rig = Rig::start(arguments, plan, |_| Tape::new(workload))?;
-        let tunnels = arguments.tunnels as usize;
+        let tunnels = arguments.tunnels.unwrap_or(TUNNELS) as usize;
         rig.swarm.grow_to(tunnels)?;
         rig.settle()?;
         let losses = BTreeMap::new();
@@ -206,7 +206,8 @@ impl Build {
         let name = variant.name;
         let start = |lines: &[Line]| {
             let (workload, _) = lines[0];
-            println!("Connecting {} peers: {name}, {workload:?}", arguments.tunnels);
+            let tunnels = arguments.tunnels.unwrap_or(TUNNELS);
+            println!("Connecting {tunnels} peers: {name}, {workload:?}");
             Site::start(arguments, variant, workload)
         };
         let sites = LINES.chunk_by(|a, b| a.0 == b.0).map(start).collect::<Result<_>>()?;
@@ -343,7 +344,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
     }
     let all: Vec<Row> = results.iter().flat_map(|(rows, _)| rows.clone()).collect();
     report::write_json("mixed", &all);
-    if (arguments.tunnels, arguments.slices) == (TUNNELS, SLICES) {
+    if (arguments.tunnels.unwrap_or(TUNNELS), arguments.slices) == (TUNNELS, SLICES) {
         let (rows, text) = &results[0];
         report::store("mixed", rows, &format!("One worker, both directions together.\n\n{text}"));
     }

@@ -7,10 +7,12 @@ use crate::case::Direction;
 use crate::rig::{Plan, Rig, Source};
 use crate::switch::{Setting, Switch};
 use crate::tape::outer_packet;
+use crate::threads::{CONTROLLER, CpuWatch};
 use crate::trial::{System, Trial};
-use crate::{Arguments, Result, clock};
+use crate::{Arguments, Result, clock, report};
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
 use holdfast_packet::{HeapBuf, MacAddr, PacketBuf, ethernet, frame, ipv4, udp};
+use holdfast_testbed::member::Profile;
 use holdfast_testbed::swarm::{Population, SWARM_MAC, connection_table, inner};
 use holdfast_testbed::topology::{COMMON, Size, member_outside_mac};
 use serde_json::Value;
@@ -85,12 +87,12 @@ impl Source for Senders {
     }
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result {
+fn start_rig(arguments: &Arguments, profile: Profile) -> Result<Rig<Senders>> {
     let plan = Plan {
         variant: arguments.own_variant(),
         witnesses: &[],
         size: Size { members: 3, targets: 1 },
-        profile: arguments.profile(),
+        profile,
         memory_mb: MEMORY_MB,
         vlan: None,
         settings: &|_| connection_table() + &nat_section(),
@@ -98,7 +100,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         has_inside_hosts: false,
         population: Population::default(),
     };
-    let mut rig = Rig::start(arguments, plan, |_| Senders::default())?;
+    Rig::start(arguments, plan, |_| Senders::default())
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result {
+    let mut rig = start_rig(arguments, arguments.profile())?;
     let measured = measure(&mut rig, arguments.mpps.map_or(FLOWS_PER_S, |mpps| mpps * 1e6));
     if let Some(directory) = &arguments.output {
         rig.keep_logs(directory)?;
@@ -106,12 +112,40 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
     measured
 }
 
-fn measure(rig: &mut Rig<Senders>, rate: f64) -> Result {
+/// Returns the CPU time that a new flow costs the owner's controller: the median of the rounds.
+pub(crate) fn controller_seconds_per_flow(arguments: &Arguments) -> Result<f64> {
+    let rig = &mut start_rig(arguments, Profile::Relaxed)?;
+    let flows = prepare(rig, FLOWS_PER_S)?;
+
+    let mut costs = Vec::new();
+    for round in 0..ROUNDS {
+        let mut seconds = [0.0; 2];
+        for of_pass in &mut seconds {
+            rig.traffic().record(&rig.switch, round * flows..(round + 1) * flows)?;
+            let owner = rig.settle()?;
+            let watch = CpuWatch::start(rig.cluster.process_id(owner).ok_or("the owner ended")?)?;
+            pass(rig, FLOWS_PER_S, flows as u64)?;
+            *of_pass = watch.stop()?.seconds(CONTROLLER);
+        }
+
+        let [new, known] = seconds;
+        costs.push((new - known) / flows as f64);
+    }
+    Ok(report::median(costs))
+}
+
+/// Connects the peers, and returns the number of flows in a pass.
+fn prepare(rig: &mut Rig<Senders>, rate: f64) -> Result<usize> {
     let flows = (rate * SECONDS) as usize;
     rig.swarm.grow_to(PEERS + PROBES)?;
     rig.switch.set(Setting::SyncNs, COMMIT_NS)?;
     rig.switch.set(Setting::TapeFrames, flows as u64)?;
     rig.free_last_cpu()?;
+    Ok(flows)
+}
+
+fn measure(rig: &mut Rig<Senders>, rate: f64) -> Result {
+    let flows = prepare(rig, rate)?;
     println!("# {}, {rate} packets a second\n", clock::machine());
     println!(
         "| Mappings | Flows | Commits | Mean commit, ms | Lease left, ms: least / median | Stall of the machine, ms | Lost |"

@@ -156,6 +156,23 @@ pub struct Population {
     pub refuses_rekeys: bool,
 }
 
+impl Population {
+    /// Returns peers on 16 outer addresses. Members limit the IKE messages from each address, so a
+    /// single address would throttle many peers.
+    pub fn spread() -> Self {
+        const ADDRESSES: usize = 16;
+        fn outer_address(index: usize) -> IpAddr {
+            Ipv4Addr::new(198, 51, 100, 128 + (index % ADDRESSES) as u8).into()
+        }
+
+        Self {
+            addresses: (0..ADDRESSES).map(outer_address).collect(),
+            peer: |index| Peer { outer: outer_address(index), ..Peer::usual(index) },
+            ..Self::default()
+        }
+    }
+}
+
 impl Default for Population {
     fn default() -> Self {
         Self { addresses: Vec::new(), peer: Peer::usual, is_active: false, refuses_rekeys: false }
@@ -173,6 +190,9 @@ struct Shared {
     rekeys: AtomicUsize,
     /// The peers among them that have not started their rekey.
     unstarted_rekeys: Mutex<VecDeque<usize>>,
+    /// The peers that have yet to send a DPD request.
+    unstarted_checks: Mutex<Vec<usize>>,
+    answered_checks: AtomicUsize,
     activity: Mutex<Activity>,
     /// The CPU time of the swarm's thread, in nanoseconds.
     cpu_ns: AtomicU64,
@@ -293,6 +313,16 @@ impl Swarm {
         lock(&self.shared.unstarted_rekeys).push_back(peer);
     }
 
+    /// Makes an established peer send a DPD request, without waiting.
+    pub fn start_liveness_check(&self, peer: usize) {
+        lock(&self.shared.unstarted_checks).push(peer);
+    }
+
+    /// Returns the number of those requests that the gateway has answered.
+    pub fn answered_liveness_checks(&self) -> usize {
+        self.shared.answered_checks.load(Ordering::Relaxed)
+    }
+
     /// Waits until the peers have finished their rekeys and the old SAs are deleted.
     ///
     /// # Errors
@@ -352,6 +382,8 @@ struct Peers {
     successors: HashMap<usize, Box<ChildSaParameters>>,
     /// The emulated peers that have initiated a rekey that is still in progress.
     rekeying: BTreeSet<usize>,
+    /// The emulated peers that wait for the answer to a DPD request.
+    checking: BTreeSet<usize>,
     sockets: Vec<(SocketAddr, UdpSocket)>,
     start: Instant,
     /// The time at which active peers last sent their packets.
@@ -391,6 +423,7 @@ impl Peers {
             observer,
             successors: HashMap::new(),
             rekeying: BTreeSet::new(),
+            checking: BTreeSet::new(),
             sockets,
             start: Instant::now(),
             bundled: Instant::now(),
@@ -409,6 +442,7 @@ impl Peers {
                 self.begin();
             }
             self.rekey();
+            self.check_liveness();
             // One peer leaves in each round, because the gateway limits the requests of one address.
             if !received && left < shared.leaving.load(Ordering::Relaxed) && self.leave(left) {
                 left += 1;
@@ -488,6 +522,19 @@ impl Peers {
         }
     }
 
+    fn check_liveness(&mut self) {
+        let due = std::mem::take(&mut *lock(&self.shared.unstarted_checks));
+        for index in due {
+            let now = self.now();
+            let Some(ike) = self.clients.get_mut(index).map(Client::ike) else { continue };
+            let spi = ike.sas().next().map(|sa| sa.spi);
+            if spi.is_some_and(|spi| ike.check_liveness(now, spi).is_ok()) {
+                self.checking.insert(index);
+            }
+            self.settle(index);
+        }
+    }
+
     fn now(&self) -> Nanos {
         // Start at 1, because 0 means "never".
         Nanos::from_ms(1 + u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX))
@@ -560,6 +607,9 @@ impl Peers {
             lock(&self.shared.activity).receive_ike(message);
         }
         let Some(&index) = spi_of(message).and_then(|spi| self.by_spi.get(&spi)) else { return };
+        if self.checking.remove(&index) {
+            self.shared.answered_checks.fetch_add(1, Ordering::Relaxed);
+        }
         let now = self.now();
         if let Some(client) = self.clients.get_mut(index) {
             let payload = message.to_vec();

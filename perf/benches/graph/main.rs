@@ -81,7 +81,7 @@ struct Options {
     features: bool,
     /// Measures the cost of waiting at the gate instead of the main table.
     gate: bool,
-    /// Measures the cost of handing a packet to another worker instead of the main table.
+    /// Measures 16 workers and their hand-offs instead of the main table.
     handing: bool,
     /// Measures source NAT instead of the main table.
     nat: bool,

@@ -7,8 +7,6 @@ use holdfast_packet::{ArrayVec, BURST, MacAddr, NoRoom, PacketBuf, Port};
 const HEADROOM: usize = 128;
 /// The total buffer size in bytes, as in a DPDK mbuf of the default size.
 const BUFFER_SIZE: usize = 2048 + HEADROOM;
-/// The offsets of the cache lines that a 64-byte packet occupies once it is encapsulated in ESP.
-const SHORT_LINES: [usize; 3] = [HEADROOM, HEADROOM + 64, HEADROOM + 128];
 
 /// A packet buffer laid out like a DPDK mbuf: the metadata is stored next to the packet data, and a
 /// burst is an array of pointers.
@@ -39,22 +37,6 @@ impl PooledBuf {
         block.start = HEADROOM;
         block.end = HEADROOM + frame.len();
         block.data[block.start..block.end].copy_from_slice(frame);
-    }
-
-    /// Prefetches the cache lines of this packet buffer that [`touch`](Self::touch) writes to.
-    pub(crate) fn prefetch_all(&self) {
-        self.prefetch();
-        for line in SHORT_LINES {
-            holdfast_crypto::prefetch_to_write(&self.0.data[line], 0);
-        }
-    }
-
-    /// Writes to this benchmark packet buffer's metadata and to each cache line that a short ESP
-    /// frame occupies in it.
-    pub(crate) fn touch(&mut self) {
-        let block = &mut *self.0;
-        (block.start, block.end) = (HEADROOM, HEADROOM);
-        SHORT_LINES.into_iter().for_each(|line| block.data[line] = 0);
     }
 }
 

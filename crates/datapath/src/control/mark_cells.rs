@@ -238,3 +238,30 @@ impl MarkCells {
         ticket < self.released(term)
     }
 }
+
+/// The worker's side of the cells, for a benchmark that has more marks than it can decrypt packets.
+/// The real worker must receive no ESP meanwhile.
+impl MarkCells {
+    /// Returns the cells that belong to SAs.
+    pub fn assigned(&self) -> impl Iterator<Item = usize> {
+        let cells = self.cells().iter().enumerate();
+        cells.filter(|(_, [id, _])| id.load(Relaxed) != 0).map(|(cell, _)| cell)
+    }
+
+    /// Queues the next packet of each of these cells' SAs.
+    pub fn simulate_burst(&self, burst: &[usize]) {
+        burst.iter().for_each(|cell| self.prefetch(*cell));
+
+        for &cell in burst {
+            if let Some([_, mark]) = self.cells().get(cell) {
+                self.write(cell, mark.load(Relaxed) + 1);
+            }
+        }
+        self.publish(self.queued() + burst.len() as u64);
+    }
+
+    /// Returns the ticket before which packets may pass, without the worker's check of the term.
+    pub fn released_in_any_term(&self) -> u64 {
+        self.released.load(Acquire)
+    }
+}

@@ -10,7 +10,7 @@ use crate::member::{Cluster, ClusterOptions, Profile};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
 use crate::swarm::activity::{Pattern, SentPacket};
-use crate::swarm::{Pace, Peer, Population, Swarm, connection_table};
+use crate::swarm::{Pace, Population, Swarm, connection_table};
 use crate::testbed::{Captures, Testbed, TestbedOptions};
 use crate::time::{Timestamp, rounded};
 use crate::topology::Size;
@@ -19,7 +19,6 @@ use crate::wire::OutsideAnalysis;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -37,10 +36,7 @@ const BEFORE_MS: u64 = 50;
 const SETTLED: Duration = Duration::from_secs(15);
 /// The file in which `perf/support/bundles.c` counts the pings that were delivered twice.
 const DELIVERIES: &str = "deliveries";
-/// The number of outer addresses of the emulated peers. Members limit the IKE messages from each
-/// address, so a single address would throttle the rekeys after a failover.
-const ADDRESSES: usize = 16;
-/// The tcpdump filter that leaves out the traffic to those addresses.
+/// The tcpdump filter that leaves out the traffic to the addresses of [`Population::spread`].
 const WITHOUT_SWARM: &str = "not (ip and dst net 198.51.100.128/28)";
 /// The pace of active peers. Real peers have CPUs of their own, so these do not wait for a member.
 const ACTIVE_PACE: Pace = Pace { concurrency: 24, nice: -10 };
@@ -110,10 +106,6 @@ fn start_member(
     cluster.start_wrapped(testbed, number, &launcher)
 }
 
-fn outer_address(index: usize) -> IpAddr {
-    Ipv4Addr::new(198, 51, 100, 128 + (index % ADDRESSES) as u8).into()
-}
-
 impl Holdfast {
     /// Starts a cluster of `members` whose disk flushes take `flush_ms` longer than the disk needs.
     pub(crate) fn start(
@@ -154,12 +146,8 @@ impl Holdfast {
         let client = testbed.start_client(&Connection::default())?;
         client.initiate()?;
         let prober = testbed.start_prober()?;
-        let population = Population {
-            addresses: (0..ADDRESSES).map(outer_address).collect(),
-            peer: |index| Peer { outer: outer_address(index), ..Peer::usual(index) },
-            is_active: !has_idle_peers,
-            refuses_rekeys,
-        };
+        let population =
+            Population { is_active: !has_idle_peers, refuses_rekeys, ..Population::spread() };
         let pace = if has_idle_peers { Pace::default() } else { ACTIVE_PACE };
         let swarm = Swarm::join_observed(&testbed.topology, pace, population, |_, _| {})?;
         let mut holdfast = Self {

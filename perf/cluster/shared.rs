@@ -1,0 +1,217 @@
+//! Measures the parts that all workers share, under the load of a large server: the marks thread, the
+//! cluster link, the controller and the pool of packet buffers. `perf/README.md` describes the method.
+
+mod rig;
+
+use crate::report::{self, Row};
+use crate::threads::{CONTROLLER, CpuUse, CpuWatch};
+use crate::{Arguments, Result, nat};
+use holdfast_testbed::member::Status;
+use holdfast_testbed::process::run as run_program;
+use holdfast_testbed::wait::sleep_for;
+use rig::{Fed, FedRig, WORKERS};
+use serde_json::Value;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The reference load: 100 Gbit/s of IMIX in each direction.
+const TUNNELS: u32 = 100_000;
+const PPS: f64 = 18e6;
+
+/// The duration of a load. `holdfast status` reports a long wait after 5 s.
+const LOAD: Duration = Duration::from_secs(8);
+/// The time after an overload by which all must be normal, and the packet rate during that time.
+const RECOVERY: Duration = Duration::from_secs(1);
+const LIGHT_PPS: f64 = 100_000.0;
+
+/// The time for which the controller's work is measured. It covers several snapshots.
+const STEADY: Duration = Duration::from_secs(30);
+const STEADY_STEP: Duration = Duration::from_millis(2);
+const DPD_INTERVAL_S: f64 = 30.0;
+const REKEY_INTERVAL_S: f64 = 3_600.0;
+/// The packets between two grants of an SA, which asks when half of its first numbers are used.
+const PACKETS_PER_GRANT: f64 = (1 << 19) as f64;
+/// The share of the inbound packets that open a NAT flow, as in the mixed traffic.
+const NEW_FLOW_SHARE: f64 = 0.01;
+const REKEY_LIMIT: Duration = Duration::from_secs(60);
+
+const WAIT_BUDGET_MS: f64 = 5.0;
+const CPU_BUDGET_PERCENT: f64 = 50.0;
+const LINK_BUDGET_MBPS: f64 = 1_000.0;
+
+/// The threads below this share of a core, in percent, are not reported.
+const REPORTED_PERCENT_MIN: f64 = 0.5;
+
+/// The results so far, and the share of its budget that each part uses.
+#[derive(Debug)]
+struct Findings {
+    tunnels: u32,
+    pps: f64,
+    rows: Vec<Row>,
+    budgets: Vec<(&'static str, f64)>,
+}
+
+impl Findings {
+    fn add(&mut self, case: &str, what: &str, value: f64, unit: &'static str) {
+        let row = Row { sas: Some(self.tunnels), workers: Some(WORKERS), ..Row::default() };
+        let row = row.counted(&format!("{case}: {what}"), value, unit);
+        println!("{row}");
+        self.rows.push(row);
+    }
+
+    /// Adds the CPU time of the owner's and a standby's threads, and returns the owner's.
+    fn add_threads(&mut self, case: &str, [owner, standby]: [CpuWatch; 2]) -> Result<CpuUse> {
+        let (owner, standby) = (owner.stop()?, standby.stop()?);
+        for (member, cpu) in [("owner", &owner), ("standby", &standby)] {
+            for (thread, percent) in cpu.percents().filter(|it| it.1 >= REPORTED_PERCENT_MIN) {
+                self.add(case, &format!("{member}'s thread {thread}"), percent, "% of a core");
+            }
+        }
+        Ok(owner)
+    }
+
+    fn summary(&self) -> String {
+        let mut budgets = self.budgets.clone();
+        budgets.sort_by(|a, b| b.1.total_cmp(&a.1));
+
+        let first = budgets.first().map_or("unknown", |(part, _)| part);
+        let lines = budgets.iter().map(|(part, used)| format!("| {part} | {:.0}% |\n", used * 1e2));
+        let table: String = lines.collect();
+        format!("The first limit is {first}.\n\n| Budget | Used |\n|---|---|\n{table}")
+    }
+}
+
+pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
+    let tunnels = arguments.tunnels.unwrap_or(TUNNELS);
+    let pps = arguments.mpps.map_or(PPS, |mpps| mpps * 1e6);
+    let mut findings = Findings { tunnels, pps, rows: Vec::new(), budgets: Vec::new() };
+
+    pool(daemon, &mut findings)?;
+    let flow_seconds = nat::controller_seconds_per_flow(arguments)?;
+
+    let mut rig = FedRig::start(arguments, daemon)?;
+    let measured = measure_cluster(&mut rig, flow_seconds, &mut findings);
+    if let Some(directory) = &arguments.output {
+        rig.testbed.save_files(directory)?;
+    }
+    measured?;
+
+    let summary = findings.summary();
+    print!("\n{summary}");
+
+    let value = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
+    let table = report::table(&findings.rows, &["what", "unit"], "sas", value);
+    let is_usual = (tunnels, pps) == (TUNNELS, PPS);
+    report::write("shared", &findings.rows, is_usual, &format!("{summary}\n{table}"));
+    Ok(())
+}
+
+fn measure_cluster(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
+    rig.connect(findings.tunnels)?;
+    controller(rig, flow_seconds, findings)?;
+
+    // The first batches add every SA to the tables of marks.
+    let pps = findings.pps;
+    rig.feed(pps, RECOVERY)?.finish()?;
+
+    marks(rig, "an eighth of the load", pps / 8.0, findings)?;
+    marks(rig, "half of the load", pps / 2.0, findings)?;
+    let (fed, link_mbps) = marks(rig, "the reference load", pps, findings)?;
+    findings.budgets.push(("the marks' mean wait of 5 ms", fed.wait_ms / WAIT_BUDGET_MS));
+    findings.budgets.push(("a cluster link of 1 Gbit/s", link_mbps / LINK_BUDGET_MBPS));
+
+    marks(rig, "twice the load", 2.0 * pps, findings)?;
+    rig.limit_link("100mbit")?;
+    marks(rig, "a link of 100 Mbit/s", pps, findings).map(drop)
+}
+
+/// Measures the pool. Its lock serves at least as many buffers as two cores can pass through it.
+fn pool(daemon: &Path, findings: &mut Findings) -> Result {
+    let output = run_program(&daemon.to_string_lossy(), &["--pool"])?;
+    let rates: Value = serde_json::from_str(output.lines().last().unwrap_or_default())?;
+    let rate = |name: &str| rates[name].as_f64().ok_or("the pool's rate is missing");
+
+    findings.add("buffers", "one core", rate("one_core")? / 1e6, "million/s");
+    findings.add("buffers", "two cores together", rate("two_cores")? / 1e6, "million/s");
+
+    // Only inbound packets wait, and so overflow the workers' caches.
+    let used = findings.pps / rate("two_cores")?;
+    findings.budgets.push(("the rate at which two cores pass the pool's lock", used));
+    Ok(())
+}
+
+/// Measures the controller while the peers send DPD requests and rekey.
+fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
+    const CASE: &str = "steady work";
+    let tunnels = findings.tunnels as usize;
+    let check_rate = tunnels as f64 / DPD_INTERVAL_S;
+    // A rekey stands in for each grant. It also reserves sequence numbers, and costs more.
+    let rekey_rate = tunnels as f64 / REKEY_INTERVAL_S + findings.pps / PACKETS_PER_GRANT;
+
+    let (watches, start) = (rig.watch_cpu()?, Instant::now());
+    let (mut checks, mut rekeys) = (0, 0);
+    while start.elapsed() < STEADY {
+        let due = |rate: f64| (start.elapsed().as_secs_f64() * rate) as usize;
+        let (checks_due, rekeys_due) = (due(check_rate), due(rekey_rate));
+        (checks..checks_due).for_each(|it| rig.swarm.start_liveness_check(it % tunnels));
+        (rekeys..rekeys_due).for_each(|it| rig.swarm.start_rekey(tunnels - 1 - it % tunnels));
+
+        (checks, rekeys) = (checks_due, rekeys_due);
+        sleep_for(STEADY_STEP)?;
+    }
+    let answered = rig.swarm.answered_liveness_checks() as f64;
+    let owner = findings.add_threads(CASE, watches)?;
+    rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
+
+    findings.add(CASE, "DPD requests", check_rate, "1/s");
+    findings.add(CASE, "DPD requests answered", 100.0 * answered / checks as f64, "%");
+    findings.add(CASE, "rekeys", rekey_rate, "1/s");
+
+    let nat_percent = 100.0 * flow_seconds * NEW_FLOW_SHARE * findings.pps;
+    findings.add("NAT", "owner's controller for each new flow", flow_seconds * 1e6, "µs");
+    findings.add("NAT", "the same for 1% of the inbound packets", nat_percent, "% of a core");
+
+    let used = (owner.percent(CONTROLLER) + nat_percent) / CPU_BUDGET_PERCENT;
+    findings.budgets.push(("half a core for the controller", used));
+    Ok(())
+}
+
+/// Measures the marks of `pps` packets a second, and the recovery. Also returns the link's Mbit/s.
+fn marks(rig: &mut FedRig, case: &str, pps: f64, findings: &mut Findings) -> Result<(Fed, f64)> {
+    let (epoch, bytes_before) = (rig.status()?.epoch(), rig.sent_bytes()?);
+    let watches = rig.watch_cpu()?;
+    let feeding = rig.feed(pps, LOAD)?;
+    sleep_for(LOAD - RECOVERY)?;
+    let under_load = rig.status()?;
+    let fed = feeding.finish()?;
+    findings.add_threads(case, watches)?;
+    let bytes = rig.sent_bytes()? - bytes_before;
+
+    rig.feed(LIGHT_PPS, RECOVERY)?.finish()?;
+    let (recovered, light) = (rig.status()?, rig.feed(LIGHT_PPS, RECOVERY)?.finish()?);
+    if recovered.epoch() != epoch || fed.lease_left_ms == 0.0 {
+        return Err(format!("the owner has lost its lease under {case}").into());
+    }
+
+    let link_mbps = bytes * 8.0 / LOAD.as_secs_f64() / 1e6;
+    findings.add(case, "offered", fed.offered / LOAD.as_secs_f64() / 1e6, "Mpps");
+    findings.add(case, "delivered", 100.0 * fed.released / (fed.released + fed.dropped), "%");
+    findings.add(case, "mean wait", fed.wait_ms, "ms");
+    findings.add(case, "longest wait", fed.longest_wait_ms, "ms");
+    findings.add(case, "least time left on the lease", fed.lease_left_ms, "ms");
+    findings.add(case, "link to both followers", link_mbps, "Mbit/s");
+    findings.add(case, "bytes for each mark and follower", bytes / 2.0 / fed.marks, "octets");
+    findings.add(case, "mean wait of a light load 1 s later", light.wait_ms, "ms");
+
+    for (when, status) in [("under load", under_load), ("1 s later", recovered)] {
+        for code in codes_about_marks(&status) {
+            findings.add(case, &format!("status {when} has {code}"), 1.0, "notice");
+        }
+    }
+    Ok((fed, link_mbps))
+}
+
+fn codes_about_marks(status: &Status) -> impl Iterator<Item = &str> {
+    let lists = ["problems", "notices"].into_iter().filter_map(|it| status.0[it].as_array());
+    lists.flatten().filter_map(|it| it["code"].as_str()).filter(|code| code.starts_with("marks_"))
+}
