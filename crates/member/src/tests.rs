@@ -4,6 +4,7 @@
 mod digests;
 mod held_back;
 mod listing;
+mod loading;
 mod moved_sessions;
 mod probes;
 mod sa_changes;

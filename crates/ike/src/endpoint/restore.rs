@@ -5,9 +5,9 @@ use holdfast_packet::Nanos;
 
 use crate::exchanges::initiate::Stage;
 use crate::persist::record::{self, Record};
-use crate::sa::Task;
 use crate::sa::device::LoginTime;
 use crate::sa::encryption::IvCounter;
+use crate::sa::{Pending, Task};
 use crate::{Ike, IkeError, IkeSpi};
 
 impl Ike {
@@ -89,6 +89,16 @@ impl Ike {
     /// are restored, no peer gets inner addresses that one of them could hold.
     pub fn set_partial(&mut self, is_partial: bool) {
         self.sas.is_partial = is_partial;
+    }
+
+    /// Returns the IKE SA that the peer made while this side was also rekeying the IKE SA `spi`. It must
+    /// be [restored](Self::restore) before that rekey ends, because it may inherit the Child SAs.
+    #[must_use]
+    pub fn rival_of(&self, spi: IkeSpi) -> Option<IkeSpi> {
+        match &self.sas.by_spi.get(&spi)?.outstanding.as_ref()?.pending {
+            Pending::RekeyIke(ours) => ours.collision.as_ref().map(|peers| peers.made),
+            _ => None,
+        }
     }
 
     /// Records that the peer created the Child SA `new` to replace `old`, which still exists, as

@@ -196,14 +196,12 @@ impl Adoption {
     /// and epoch that they belong to.
     fn next_batch(&mut self, owner: Owner, state: &State) -> BTreeMap<Owner, Vec<RecordName>> {
         let mut batch: BTreeMap<Owner, Vec<RecordName>> = BTreeMap::new();
-        let mut count = 0;
-        while count < limits::ADOPTED_PER_BATCH
-            && let Some(record) = self.established.pop_front()
-        {
+        // After a reload of IKE, this owner has all records already, so those count too.
+        for _ in 0..limits::ADOPTED_PER_BATCH {
+            let Some(record) = self.established.pop_front() else { break };
             let from = self.pending_owner(record, owner, state);
             if from != owner {
                 batch.entry(from).or_default().push(record);
-                count += 1;
             }
         }
         batch
@@ -228,8 +226,8 @@ impl Sas {
         if self.adoption.batch.is_some() || now < cx.propose_retry {
             return;
         }
+        cx.budget.spend(self.adoption.established.len().min(limits::ADOPTED_PER_BATCH));
         for (from, records) in self.adoption.next_batch(owner, cx.replica.state()) {
-            cx.budget.spend(records.len());
             let command = carry_on(owner, from, &records);
             match cx.replica.propose(now, &command) {
                 Ok(id) => {

@@ -2,13 +2,13 @@
 //!
 //! Restoring 100,000 IKE SAs takes longer than a lease, so it is done in slices, between which
 //! heartbeats are answered. The Child SAs are reviewed first. One that needs a renewal is reviewed at
-//! its first packet, and its IKE SA is then restored ahead of the others.
+//! its first packet, and its IKE SA is then restored at once.
+//!
+//! An IKE SA is also restored at once if a message names it, or if its user is withdrawn. Logins are
+//! dropped until all SAs are restored, and peers retransmit them.
 //!
 //! The slices begin when the workers have resumed all SAs, which they do after any backlog. Where the
 //! controller shares a core with a worker, it would otherwise delay the first packets.
-//!
-//! A message restores its IKE SA at once. Logins are dropped until all SAs are restored, and peers
-//! retransmit them.
 
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
@@ -27,9 +27,7 @@ pub(crate) struct Loading {
     /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
     /// queue.
     loaded: BTreeSet<Spi>,
-    /// The IKE SAs that are restored first.
-    busy_ike_sas: VecDeque<IkeSpi>,
-    /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
+    /// The IKE SAs to restore.
     ike_sas: VecDeque<IkeSpi>,
     /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
     /// queue.
@@ -44,9 +42,8 @@ pub(crate) struct Loading {
 const PAUSE: Pause = Pause { times: 2, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
-    /// Schedules all replicated SAs for an owner with this number of `workers`.
-    pub(crate) fn everything(now: Nanos, state: &State, workers: u32) -> Self {
-        let unlisted = state.children().len() + state.ike_sas().len();
+    /// Schedules all replicated SAs, of which there are `unlisted`, for an owner with these `workers`.
+    pub(crate) fn new(now: Nanos, unlisted: usize, workers: u32) -> Self {
         let wait_ms = (unlisted / limits::LOAD_RECORDS_PER_WAIT_MS) as u64;
         let slices = Slices::starting_at(now.plus_ms(wait_ms.min(limits::LOAD_WAIT_MS_MAX)));
 
@@ -90,14 +87,6 @@ impl Loading {
     /// Marks an IKE SA as restored ahead of its turn. Returns whether it was still waiting.
     pub(crate) fn take_ike_sa(&mut self, ike: IkeSpi) -> bool {
         self.ike_sas.binary_search(&ike).is_ok() && self.loaded_ike_sas.insert(ike)
-    }
-
-    /// Moves an IKE SA to the front of the loading queue, because its peer has sent a packet.
-    pub(crate) fn hurry(&mut self, ike: IkeSpi) {
-        // An IKE SA that is already in use must not be set back to its record.
-        if self.ike_sas.binary_search(&ike).is_ok() {
-            self.busy_ike_sas.push_back(ike);
-        }
     }
 
     /// Returns when the next batch of SAs is due to be loaded after a failover, if any SAs remain.
@@ -144,13 +133,6 @@ impl Loading {
     /// Returns the next batch of IKE SAs to restore. No SA is returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
-        while slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
-            && let Some(spi) = self.busy_ike_sas.pop_front()
-        {
-            if self.loaded_ike_sas.insert(spi) {
-                slice.push(spi);
-            }
-        }
         while self.children.is_empty()
             && slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
             && let Some(spi) = self.ike_sas.pop_front()
@@ -187,26 +169,6 @@ mod tests {
     }
 
     #[test]
-    fn ike_sas_of_busy_child_sas_are_loaded_before_idle_sas() {
-        let ike = |spis: std::ops::Range<u64>| spis.map(IkeSpi).collect::<VecDeque<_>>();
-        let mut loading = Loading {
-            children: (256..2_000).map(spi).collect(),
-            ike_sas: ike(1..500),
-            ..Loading::default()
-        };
-        [7, 7, 3, 900].into_iter().for_each(|spi| loading.hurry(IkeSpi(spi)));
-        assert_eq!(loading.next_ike_sas(), [IkeSpi(7), IkeSpi(3)]);
-        assert_eq!(loading.next_ike_sas(), []);
-        let mut rest = Vec::new();
-        while !loading.is_done() {
-            loading.next_children();
-            rest.extend(loading.next_ike_sas());
-            rest.last().into_iter().for_each(|restored| loading.hurry(*restored));
-        }
-        assert_eq!((rest.len(), loading.left()), (497, 0));
-    }
-
-    #[test]
     fn failover_loading_queue_loads_an_sa_with_a_waiting_packet_immediately_and_only_once() {
         let children = (256..2_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
@@ -220,6 +182,52 @@ mod tests {
         assert_eq!(all.len(), 1_742);
         assert!(!all.contains(&spi(300)) && !all.contains(&spi(1_999)));
         assert!(!loading.take(spi(700)), "loaded already");
+    }
+
+    #[test]
+    fn ike_sa_that_a_message_names_is_restored_once() {
+        let mut loading = Loading { ike_sas: (1..500).map(IkeSpi).collect(), ..Loading::default() };
+        assert!(!loading.take_ike_sa(IkeSpi(500)), "the SA does not exist");
+        assert!(loading.take_ike_sa(IkeSpi(300)));
+        assert!(!loading.take_ike_sa(IkeSpi(300)), "the SA is in use");
+
+        let mut rest = Vec::new();
+        while !loading.is_done() {
+            rest.extend(loading.next_ike_sas());
+        }
+        assert_eq!((rest.len(), rest.contains(&IkeSpi(300))), (498, false));
+        assert!(!loading.take_ike_sa(IkeSpi(7)), "the SA is in use");
+    }
+
+    #[test]
+    fn loading_begins_when_the_last_worker_has_resumed_its_sas() {
+        let start = Nanos::from_secs(10);
+        let mut loading = Loading::new(start, 20_000, 2);
+
+        loading.on_resumed(start.plus_ms(3), 1);
+        loading.on_resumed(start.plus_ms(4), 1);
+        assert!(!loading.begin_slice(start.plus_ms(4)));
+
+        loading.on_resumed(start.plus_ms(5), 0);
+        assert!(loading.begin_slice(start.plus_ms(5)));
+    }
+
+    #[test]
+    fn loading_waits_only_briefly_for_a_worker_that_stays_busy() {
+        let start = Nanos::from_secs(10);
+        for (records, wait_ms) in [(2, 0), (20_000, 78), (200_000, limits::LOAD_WAIT_MS_MAX)] {
+            let mut loading = Loading::new(start, records, 2);
+            loading.on_resumed(start, 0);
+
+            let due = start.plus_ms(wait_ms);
+            assert_eq!(loading.due(), Some(due));
+            assert!(loading.begin_slice(due));
+
+            // The late worker must not cancel the pause after a slice.
+            let later = due.plus_ms(1);
+            loading.on_resumed(later, 1);
+            assert!(!loading.begin_slice(later));
+        }
     }
 
     #[test]

@@ -34,7 +34,8 @@ impl Sas {
         self.discard_sas(engine, &mut cx.out);
         self.is_planned = is_planned;
         self.renewals = Renewals::begin(seed);
-        self.loading = Loading::everything(now, cx.replica.state(), cx.config.workers());
+        let records = cx.replica.state().children().len() + cx.replica.state().ike_sas().len();
+        self.loading = Loading::new(now, records, cx.config.workers());
         // The first packets must not wait for a batch of the loading.
         cx.budget.fill_turn(cx.replica.state().children().len());
         self.adoption = Adoption::takeover(now, cx.replica.state());
@@ -52,20 +53,17 @@ impl Sas {
         self.loading.on_resumed(now, worker);
     }
 
-    /// Reviews a Child SA ahead of its turn, because its worker has reported a packet.
+    /// Loads a Child SA and its IKE SA ahead of their turn, because a worker has reported a packet.
     pub(crate) fn load_now(
         &mut self,
         cx: &mut Context,
+        engine: &mut Ike,
         tables: &TablesKeeper,
         now: Nanos,
         spi: Spi,
     ) {
-        self.loading.list(cx.replica.state());
-        if self.loading.take(spi) {
-            self.load_children(cx, tables, now, &[spi]);
-        }
-        if let Some(child) = cx.replica.state().child(spi) {
-            self.loading.hurry(child.ike);
+        if let Some(ike) = cx.replica.state().child(spi).map(|child| child.ike) {
+            self.restore_now(cx, engine, tables, now, ike);
         }
     }
 
@@ -89,11 +87,11 @@ impl Sas {
         self.load_children(cx, tables, now, &slice);
         let slice = self.loading.next_ike_sas();
         cx.budget.spend(slice.len() * limits::LOAD_IKE_SA_STEPS);
-        self.restore_ike_sas(cx, engine, now, &slice);
+        self.restore_ike_sas(cx, engine, tables, now, &slice);
     }
 
-    /// Restores an IKE SA ahead of its turn, because a message names it. Anyone can send such a
-    /// message, but each SA is restored only once.
+    /// Restores an IKE SA and reviews its Child SAs ahead of their turn. Anyone can send a message
+    /// that asks for this, but each SA is restored only once.
     pub(crate) fn restore_now(
         &mut self,
         cx: &mut Context,
@@ -111,13 +109,14 @@ impl Sas {
         let unreviewed: Vec<Spi> = children.filter(|spi| self.loading.take(*spi)).collect();
         self.load_children(cx, tables, now, &unreviewed);
 
-        self.restore_ike_sas(cx, engine, now, &[ike]);
+        self.restore_ike_sas(cx, engine, tables, now, &[ike]);
     }
 
     fn restore_ike_sas(
         &mut self,
         cx: &mut Context,
         engine: &mut Ike,
+        tables: &TablesKeeper,
         now: Nanos,
         slice: &[IkeSpi],
     ) {
@@ -155,6 +154,13 @@ impl Sas {
             }
         }
         self.adoption.ike_established(slice, unreadable);
+
+        // The next message may end a simultaneous rekey, which needs both IKE SAs.
+        for ike in slice {
+            if let Some(rival) = engine.rival_of(holdfast_ike::IkeSpi(ike.0)) {
+                self.restore_now(cx, engine, tables, now, IkeSpi(rival.0));
+            }
+        }
     }
 
     fn load_children(

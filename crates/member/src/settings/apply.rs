@@ -43,6 +43,8 @@ struct Pass {
     /// Whether another pass over the IKE SAs follows, because the configuration changed during this
     /// one.
     is_outdated: bool,
+    /// The last record that was searched for withdrawn users while IKE was still loading its SAs.
+    searched_early: Option<IkeSpi>,
 }
 
 impl Sweep {
@@ -54,7 +56,7 @@ impl Sweep {
         // A running pass is finished first. If every change restarted the pass, a stream of changes
         // would keep it from ever reaching the last SAs.
         let after = self.pass.take().and_then(|pass| pass.after);
-        self.pass = Some(Pass { after, is_outdated: after.is_some() });
+        self.pass = Some(Pass { after, is_outdated: after.is_some(), searched_early: None });
         // Only the names of the smaller set are inserted.
         if withdrawn.selectors.len() > self.withdrawn.selectors.len() {
             swap(&mut withdrawn.selectors, &mut self.withdrawn.selectors);
@@ -75,6 +77,27 @@ impl Sweep {
                     || self.adaptations.has_work()
             }
             false => self.pass.is_some() && !self.withdrawn.users.is_empty(),
+        }
+    }
+
+    /// Searches the next batch of records for withdrawn users, which needs no restored IKE SA.
+    fn search_early(&mut self, cx: &mut Context) {
+        let (Some(pass), Some(lookups)) = (&mut self.pass, cx.config.lookups()) else { return };
+        let (state, withdrawn) = (cx.replica.state(), &self.withdrawn);
+        if !state.settings().has_revocations() && withdrawn.users.is_empty() {
+            return;
+        }
+
+        let (connections, index) = (&lookups.connections, &lookups.index);
+        let rules = Rules { state, connections, index, withdrawn };
+        for (spi, record) in state.ike_sas_after(pass.searched_early) {
+            if cx.budget.is_spent() {
+                return;
+            }
+            pass.searched_early = Some(spi);
+            if rules.verdict(spi, record, &mut cx.budget, |_| Verdict::Stays) == Verdict::Ends {
+                self.to_close.insert(spi);
+            }
         }
     }
 
@@ -305,7 +328,8 @@ impl Member {
         self.cx.out.event(MemberEvent::SettingsUsed { generation });
     }
 
-    /// Closes a batch of the SAs that the configuration forbids, once IKE has loaded all SAs.
+    /// Closes a batch of the SAs that the configuration forbids. Until IKE has loaded all SAs,
+    /// only those of withdrawn users are found.
     pub(crate) fn sweep(&mut self, now: Nanos) {
         let is_owner = self.cx.is_owner();
         let sweep = &mut self.settings.sweep;
@@ -318,7 +342,7 @@ impl Member {
             return;
         }
         sweep.due = Some(now.plus_ms(limits::SWEEP_PAUSE_MS));
-        if is_owner && !(self.ike_is_complete() && self.may_begin_exchange(now)) {
+        if is_owner && !self.may_begin_exchange(now) {
             return;
         }
         // A new owner that is still parsing the latest revision would end the SAs which that
@@ -330,18 +354,23 @@ impl Member {
         if is_owner && self.crls.is_behind(&self.cx) {
             return;
         }
-        let budget = &mut self.cx.budget;
-        if !budget.admit(Walk::Sweep) {
+        if !self.cx.budget.admit(Walk::Sweep) {
             self.settings.sweep.due = Some(now);
             return;
         }
         while is_owner
-            && !budget.is_spent()
+            && !self.cx.budget.is_spent()
             && let Some(spi) = self.settings.sweep.to_close.pop_first()
         {
-            budget.spend(limits::CLOSING_STEPS);
+            self.cx.budget.spend(limits::CLOSING_STEPS);
+            self.sas.restore_now(&mut self.cx, &mut self.ike, &self.tables, now, spi);
             enforce(&mut self.ike, now, holdfast_ike::IkeSpi(spi.0), Verdict::Ends);
         }
+        if is_owner && !self.ike_is_complete() {
+            return self.settings.sweep.search_early(&mut self.cx);
+        }
+
+        let budget = &mut self.cx.budget;
         while is_owner
             && !budget.is_spent()
             && let Some(IkeSpi(spi)) = self.settings.sweep.suspects.pop_first()

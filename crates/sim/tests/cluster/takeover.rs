@@ -107,29 +107,6 @@ fn failover_outage_stays_short_while_thousands_of_other_sas_load() {
 }
 
 #[test]
-fn peers_request_is_answered_at_once_while_thousands_of_other_sas_load() {
-    const STORED: u32 = 8_000;
-    let setup = Setup { load_us: 20, ..Setup::default() };
-    let world = World::storing(setup, &testing::disk_with(STORED), STORED as usize).unwrap();
-    let mut world = connect(world);
-    world.run_for_ms(500);
-
-    let (first, sa) = (owner(&world), world.peers()[0].sending());
-    world.kill(first);
-    takeover_ms(&mut world, first);
-    let start = world.now();
-    world.peers_mut()[0].rekey(start);
-    world.run_until(2_000, |world| world.peers()[0].sending() != sa).expect("a new SA");
-
-    // A dropped request would be answered only after the peer's retransmission.
-    let rekeyed_ms = world.now().ms_since(start);
-    assert!(rekeyed_ms <= 50, "rekeyed after {rekeyed_ms} ms");
-    let inherited = world.node(owner(&world)).unwrap().member().state().inherited();
-    assert!(inherited > STORED as usize, "the other SAs are still loading: {inherited}");
-    assert_invariants(&mut world);
-}
-
-#[test]
 fn idle_exempt_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
     let mut world = connected(exempt());
     world.run_for_ms(20);
