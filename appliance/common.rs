@@ -18,6 +18,7 @@ pub(crate) mod kernel;
 pub mod life_locks;
 pub(crate) mod listening;
 pub mod log;
+pub(crate) mod mailbox;
 pub mod nic_test;
 pub mod opener;
 pub mod os;

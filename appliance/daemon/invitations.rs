@@ -16,6 +16,7 @@ mod requests;
 use crate::common::audit::{AuditRecord, AuditResult};
 use crate::common::deadline::DeadlineStream;
 use crate::common::joining::{JoinError, REQUEST_BYTES_MAX, Request, Response, receive, send};
+use crate::common::mailbox::{Mailbox, mailbox};
 use crate::common::pki::{Credentials, pinned, public_key_of};
 use crate::common::{clock, log};
 use crate::config::{self, Config};
@@ -68,7 +69,7 @@ pub enum Task {
 #[derive(Debug)]
 pub struct InvitationServer {
     sockets: Sender<TcpStream>,
-    tasks: Receiver<Task>,
+    tasks: Mailbox<Task>,
     /// The requests that wait for the member, which answers each of them within its timeout.
     waiting: BTreeMap<u64, Sender<OperatorReply>>,
     next_request: u64,
@@ -85,10 +86,10 @@ impl InvitationServer {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (sockets, arrivals) = bounded(admission::OPEN_MAX);
-        let (to_controller, tasks) = bounded(admission::OPEN_MAX);
+        let (to_controller, tasks) = mailbox();
         let shared = Arc::new(Shared::new(config, path, move |task| {
             // This fails only while the daemon exits.
-            let _exiting = to_controller.send(task);
+            to_controller.send_within(admission::OPEN_MAX, task);
             wake();
         }));
         Builder::new().name("holdfast-joins".into()).spawn(move || dispatch(&shared, &arrivals))?;
@@ -102,7 +103,7 @@ impl InvitationServer {
     }
 
     pub(crate) fn poll(&self) -> Option<Task> {
-        self.tasks.try_recv().ok()
+        self.tasks.take()
     }
 
     /// Returns the ID for an operator request whose reply goes to `reply`.

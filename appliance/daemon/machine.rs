@@ -6,6 +6,7 @@
 
 use super::prerequisites::missing_devices;
 use crate::common::log;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::config::machine::{Machine, SharedInterface};
 use crate::config::{Config, Port, Traffic};
 use holdfast_datapath::{OutsideV6, Prefix};
@@ -15,7 +16,6 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
@@ -38,7 +38,7 @@ pub(super) enum Change {
 /// The controller's handle to the watcher. Dropping it ends the thread.
 #[derive(Debug)]
 pub struct MachineWatch {
-    changes: Receiver<Change>,
+    changes: Mailbox<Change>,
     has_others: Arc<AtomicBool>,
     /// The last sentences about missing addresses or devices.
     pub(super) absences: Vec<String>,
@@ -48,7 +48,7 @@ impl MachineWatch {
     /// Starts the thread if an interface is shared, or devices are `missing`.
     /// The first [`Self::poll`] has the present uplink.
     pub(super) fn start(config: &Config, missing: Vec<String>) -> io::Result<Self> {
-        let (sender, changes) = sync_channel(1);
+        let (sender, changes) = mailbox();
         let has_others = Arc::new(AtomicBool::new(true));
         let is_shared = config.machine.interfaces.iter().any(Option::is_some);
         let thread = thread::Builder::new().name("holdfast-uplink".into());
@@ -58,14 +58,13 @@ impl MachineWatch {
                 while alive.strong_count() > 0 && !missing_devices(&config).is_empty() {
                     thread::sleep(INTERVAL);
                 }
-                let _is_heard =
-                    sender.send(Change::Restart("the missing devices have appeared".to_owned()));
+                sender.send(Change::Restart("the missing devices have appeared".to_owned()));
             })?;
         } else if let Some(traffic) =
             config.traffic.as_ref().filter(|_| is_shared && config.shard == 0)
         {
             let (watcher, alive) = (Watcher::new(config, traffic), Arc::downgrade(&has_others));
-            let _has_room = sender.send(watcher.judge(&config.machine));
+            sender.send(watcher.judge(&config.machine));
             thread.spawn(move || watcher.run(&sender, &alive))?;
         }
         Ok(Self { changes, has_others, absences: missing })
@@ -74,7 +73,7 @@ impl MachineWatch {
     /// Notes whether the cluster has other members, and returns the next change. Never blocks.
     pub(super) fn poll(&self, has_others: bool) -> Option<Change> {
         self.has_others.store(has_others, Relaxed);
-        self.changes.try_recv().ok()
+        self.changes.take()
     }
 }
 
@@ -100,7 +99,7 @@ impl Watcher {
         }
     }
 
-    fn run(&self, changes: &SyncSender<Change>, has_others: &Weak<AtomicBool>) {
+    fn run(&self, changes: &MailboxSender<Change>, has_others: &Weak<AtomicBool>) {
         let mut machine = self.started.clone();
         let mut rounds_without_router = 0_u32;
         let mut had_device = false;
@@ -140,7 +139,7 @@ impl Watcher {
             } else {
                 self.judge(&machine)
             };
-            if is_settled && change != reported && changes.send(change.clone()).is_ok() {
+            if is_settled && change != reported && changes.send_within(1, change.clone()) {
                 reported = change;
             }
         }

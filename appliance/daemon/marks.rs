@@ -23,6 +23,7 @@ use crate::daemon::worker::GateSignals;
 use connections::{Connections, Route};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 use holdfast_cluster::MemberId;
+use holdfast_datapath::{RingReceiver, RingSender, ring};
 use holdfast_marks::{Order, Output, Replicator, Report};
 use holdfast_packet::Nanos;
 use mio::{Events, Poll, Token, Waker};
@@ -77,7 +78,8 @@ impl MarksPoll {
 /// The controller's handle to the thread, which ends when the handle is dropped.
 #[derive(Debug)]
 pub struct MarksThread {
-    tasks: Sender<Task>,
+    /// A channel would make the thread spin on a task that the controller has only half written.
+    tasks: RingSender<Task>,
     reports: Receiver<(u64, Report)>,
     waker: Arc<Waker>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -91,8 +93,7 @@ impl MarksThread {
         workers: Vec<GateSignals>,
         wake_controller: impl Fn() + Send + 'static,
     ) -> io::Result<Self> {
-        let ((tasks, task_queue), (report_queue, reports)) =
-            (bounded(QUEUE_MAX), bounded(QUEUE_MAX));
+        let ((tasks, task_queue), (report_queue, reports)) = (ring(QUEUE_MAX), bounded(QUEUE_MAX));
         let runner = Runner {
             timer: Timer::new(poll.registry(), TIMER)?,
             poll,
@@ -129,7 +130,7 @@ impl MarksThread {
     }
 
     fn submit(&self, task: Task) -> io::Result<()> {
-        self.tasks.try_send(task).map_err(|_| io::Error::other("it takes no more commands"))?;
+        self.tasks.push(task).map_err(|_| io::Error::other("it takes no more commands"))?;
         self.waker.wake()
     }
 
@@ -163,7 +164,7 @@ struct Runner {
     is_armed: bool,
     /// The thread's CPU time at the end of the last turn.
     cpu_time: Nanos,
-    tasks: Receiver<Task>,
+    tasks: RingReceiver<Task>,
     reports: Sender<(u64, Report)>,
     wake_controller: Box<dyn Fn() + Send>,
 }
@@ -181,7 +182,7 @@ impl Runner {
                     _ => self.connections.note(event),
                 }
             }
-            while let Ok(task) = self.tasks.try_recv() {
+            while let Some(task) = self.tasks.pop() {
                 match task {
                     Task::Order(order) => self.replicator.handle_order(clock::now(), order),
                     Task::Use(channel) => {

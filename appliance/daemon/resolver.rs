@@ -8,6 +8,7 @@
 //! failed last time may use only half of the threads, so that they do not delay working names.
 
 use crate::common::clock;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use dns_lookup::{LookupError, LookupErrorKind, lookup_host};
 use holdfast_member::{Input, LOOKUP_TIMEOUT_MS, LookupFailure};
@@ -41,7 +42,7 @@ struct Lookup {
 pub struct Resolver {
     lookups: Sender<Lookup>,
     /// The results of finished DNS lookups, at most one for each lookup.
-    results: (Sender<Input>, Receiver<Input>),
+    results: (MailboxSender<Input>, Mailbox<Input>),
 }
 
 impl Resolver {
@@ -60,10 +61,10 @@ impl Resolver {
         wake: impl Fn() + Send + 'static,
     ) -> io::Result<Self> {
         let (lookups, inbox) = bounded(WAITING_MAX);
-        let results = unbounded();
+        let results = mailbox();
         let sender = results.0.clone();
         let report = move |name: String, outcome: Outcome| {
-            if sender.send(Input::NameResolved { name, outcome }).is_ok() {
+            if sender.send(Input::NameResolved { name, outcome }) {
                 wake();
             }
         };
@@ -78,14 +79,14 @@ impl Resolver {
         if let Err(refused) = self.lookups.try_send(lookup) {
             let (name, outcome) =
                 (refused.into_inner().name, Err(LookupFailure::of_resolver(BUSY)));
-            let _sent = self.results.0.send(Input::NameResolved { name, outcome });
+            self.results.0.send(Input::NameResolved { name, outcome });
         }
     }
 
     /// Returns the result of the next finished DNS lookup, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<Input> {
-        self.results.1.try_recv().ok()
+        self.results.1.take()
     }
 }
 
@@ -168,17 +169,23 @@ mod tests {
             let _released = blocked.recv();
             Err(LookupFailure::of_resolver("no answer"))
         };
-        let resolver = Resolver::start_with(resolve, || ()).unwrap();
+        let (wake, woken) = unbounded();
+        let wake = move || wake.send(()).unwrap_or_default();
+        let resolver = Resolver::start_with(resolve, wake).unwrap();
         let now = clock::now();
         for number in 0..100 {
             resolver.resolve(now, format!("dead{number}.example"), true);
             resolver.resolve(now, "slow.example".to_owned(), false);
         }
         resolver.resolve(now, "working.example".to_owned(), false);
-        let Ok(Input::NameResolved { name, outcome }) = resolver.results.1.recv() else { panic!() };
+        woken.recv().unwrap();
+        let Some(Input::NameResolved { name, outcome }) = resolver.results.1.take() else {
+            panic!()
+        };
         assert_eq!((&*name, outcome), ("working.example", Ok(vec![[203, 0, 113, 9].into()])));
         drop(release);
-        assert_eq!(resolver.results.1.iter().take(101).count(), 101);
+        assert_eq!(woken.iter().take(101).count(), 101);
+        assert_eq!(std::iter::from_fn(|| resolver.results.1.take()).count(), 101);
         assert_eq!(asked.try_iter().filter(|name| name == "slow.example").count(), 1);
     }
 

@@ -30,6 +30,7 @@ mod token_change;
 mod translator;
 
 use crate::common::log;
+use crate::common::mailbox::{Mailbox, mailbox};
 use crate::common::pki::Credentials;
 use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name, text_of};
 use crate::config::{Check, Config, ConfigError, Problem, Warning};
@@ -37,7 +38,7 @@ use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 pub use api_certificate::CertificateOrder;
 use applied_file::AppliedFile;
-use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
+use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use holdfast_api::{CheckSettings, Finding, ProfileRequest};
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
@@ -175,7 +176,7 @@ pub struct SettingsReader {
     /// The parser, or `None` on a witness.
     reader: Option<Arc<Mutex<Reader>>>,
     tasks: Sender<Task>,
-    results: Receiver<TaskResult>,
+    results: Mailbox<TaskResult>,
     /// The error results of configuration tasks that did not fit into the parser thread's queue.
     overruns: VecDeque<TaskResult>,
     /// The last unconfirmed configuration revision for which the parser thread was asked to compute
@@ -244,10 +245,10 @@ impl SettingsReader {
         let translator = SecretRedactor::start(startup.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most three results per task.
-        let (report, results) = unbounded();
+        let (report, results) = mailbox();
         // The send fails only if the daemon is shutting down.
         let send = move |result| {
-            let _ended = report.send(result);
+            report.send(result);
             wake();
         };
         let (parser, file) = startup.split();
@@ -309,7 +310,7 @@ impl SettingsReader {
     /// Returns the next result of the thread that parses and validates the configuration, if there
     /// is one.
     pub fn poll_report(&mut self) -> Option<TaskResult> {
-        self.overruns.pop_front().or_else(|| self.results.try_recv().ok())
+        self.overruns.pop_front().or_else(|| self.results.take())
     }
 }
 

@@ -8,8 +8,9 @@
 //! each of its URLs.
 
 use crate::common::clock;
+use crate::common::mailbox::{Mailbox, mailbox};
 use crate::config::files::{CERTIFICATE_BYTES_MAX, read_plain};
-use crossbeam::channel::{Receiver, Sender, unbounded};
+use crossbeam::channel::{Sender, unbounded};
 use holdfast_cluster::limits::CRL_BYTES_MAX;
 use holdfast_member::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 use rustls_pki_types::CertificateDer;
@@ -50,7 +51,7 @@ const SYSTEM_CAS: [&str; 4] = [
 pub struct CrlThreads {
     downloads: Sender<CrlJob>,
     parsing: Sender<CrlJob>,
-    results: Receiver<CrlJobResult>,
+    results: Mailbox<CrlJobResult>,
 }
 
 impl CrlThreads {
@@ -62,7 +63,7 @@ impl CrlThreads {
     /// Fails if the system cannot create a thread.
     pub fn start(wake: impl Fn() + Send + Clone + 'static) -> io::Result<Self> {
         // The member has at most one job outstanding for each thread, which bounds the channels.
-        let (report, results) = unbounded();
+        let (report, results) = mailbox();
         let start = |name: &str| {
             let (jobs, inbox) = unbounded::<CrlJob>();
             let (report, wake) = (report.clone(), wake.clone());
@@ -70,7 +71,7 @@ impl CrlThreads {
                 for job in inbox {
                     let fetch = |request: &CrlRequest<'_>| fetch(request, DOWNLOAD_TIMEOUT);
                     // The send fails only if the daemon is shutting down.
-                    let _ended = report.send(job.run(clock::unix_ms() / 1_000, fetch));
+                    report.send(job.run(clock::unix_ms() / 1_000, fetch));
                     wake();
                 }
             };
@@ -89,7 +90,7 @@ impl CrlThreads {
     /// Returns the next result of downloading or parsing a CRL, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<CrlJobResult> {
-        self.results.try_recv().ok()
+        self.results.take()
     }
 }
 

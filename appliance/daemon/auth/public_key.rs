@@ -13,6 +13,7 @@
 //! dropped.
 
 use crate::common::clock;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::daemon::auth::eap_tls::TlsServer;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use holdfast_eap::radius::{Answer, Question};
@@ -46,7 +47,7 @@ pub struct PublicKeyThreads {
     tls: Sender<TlsMessage>,
     /// The results of the IKE public-key thread and the EAP-TLS thread. There is at most one result
     /// for each job or TLS request that was sent.
-    results: (Sender<Input>, Receiver<Input>),
+    results: (MailboxSender<Input>, Mailbox<Input>),
 }
 
 impl PublicKeyThreads {
@@ -59,10 +60,10 @@ impl PublicKeyThreads {
     pub fn start(server: TlsServer, wake: impl Fn() + Send + Clone + 'static) -> io::Result<Self> {
         let (jobs, job_inbox) = unbounded::<Job>();
         let (tls, tls_inbox) = unbounded();
-        let results = unbounded();
+        let results = mailbox();
         let sender = results.0.clone();
         let report = move |input: Input| {
-            if sender.send(input).is_ok() {
+            if sender.send(input) {
                 wake();
             }
         };
@@ -85,7 +86,7 @@ impl PublicKeyThreads {
         if self.tls.len() >= UNREAD_MAX
             || self.tls.send(TlsMessage::Request(ike, peer, request)).is_err()
         {
-            let _sent = self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Timeout });
+            self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Timeout });
         }
     }
 
@@ -98,7 +99,7 @@ impl PublicKeyThreads {
     /// Returns the next result of a public-key job or an EAP-TLS step, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<Input> {
-        self.results.1.try_recv().ok()
+        self.results.1.take()
     }
 }
 

@@ -8,6 +8,7 @@
 //! Only authenticated requests reach the controller, and [`DisconnectServer`] limits their number,
 //! which also bounds both channels.
 
+use crate::common::mailbox::{Mailbox, mailbox};
 use crate::common::{clock, log, os};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, unbounded};
 use holdfast_api::Problem;
@@ -68,7 +69,7 @@ struct Counters {
 #[derive(Debug)]
 pub struct DisconnectListener {
     commands: Sender<Command>,
-    reports: Receiver<Report>,
+    reports: Mailbox<Report>,
     waker: Waker,
     counters: Arc<Counters>,
     problems: Vec<Problem>,
@@ -88,7 +89,7 @@ impl DisconnectListener {
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), Token(0))?;
-        let ((commands, inbox), (outbox, reports)) = (unbounded(), unbounded());
+        let ((commands, inbox), (outbox, reports)) = (unbounded(), mailbox());
         let counters = Arc::new(Counters::default());
         let thread = Listening {
             poll,
@@ -101,7 +102,7 @@ impl DisconnectListener {
             next_drop_log: BTreeMap::new(),
             counters: Arc::clone(&counters),
             report: Box::new(move |report| {
-                if outbox.send(report).is_ok() {
+                if outbox.send(report) {
                     wake();
                 }
             }),
@@ -133,7 +134,7 @@ impl DisconnectListener {
     /// Returns the next authenticated RADIUS Disconnect-Request, if there is one.
     pub fn poll(&mut self) -> Option<Input> {
         loop {
-            match self.reports.try_recv().ok()? {
+            match self.reports.take()? {
                 Report::Request(ticket, filter) => {
                     return Some(Input::Disconnect { ticket, filter });
                 }

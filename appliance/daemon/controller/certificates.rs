@@ -3,10 +3,10 @@
 use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::common::log;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::common::pki::{CaKey, Credentials, PkiError};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::refusal;
-use crossbeam::channel::{Receiver, Sender, unbounded};
 use holdfast_api::{Done, Failure, FailureCode, ResponseKind, Revoke};
 use holdfast_cluster::{RestrictedCa, Revoked, level};
 use holdfast_member::{Input, OperatorRequest};
@@ -34,8 +34,8 @@ enum Read {
 /// the controller.
 #[derive(Debug)]
 pub(super) struct CertificateReader {
-    report: Sender<Read>,
-    results: Receiver<Read>,
+    report: MailboxSender<Read>,
+    results: Mailbox<Read>,
     in_progress: usize,
     /// The reason why this member's cluster certificate files were refused when they were last
     /// read.
@@ -49,7 +49,7 @@ pub(super) struct CertificateReader {
 impl CertificateReader {
     pub(super) fn new(files: Credentials) -> Self {
         // The channel holds at most RELOADS_MAX results.
-        let (report, results) = unbounded();
+        let (report, results) = mailbox();
         Self { report, results, in_progress: 0, problem: None, files, enforced: (0, 0) }
     }
 }
@@ -61,7 +61,7 @@ impl Controller {
         let (report, wake) = (reader.report.clone(), self.parts.event_loop.wake());
         let read = move || {
             // The send fails only if the daemon is shutting down.
-            let _ended = report.send(read());
+            report.send(read());
             wake();
         };
         let thread = Builder::new().name("holdfast-certificates".into());
@@ -81,7 +81,7 @@ impl Controller {
 
     /// Continues the reloads and the revocations whose files have been read.
     pub(super) fn apply_reloaded_certificates(&mut self) -> Result<(), ControllerError> {
-        while let Ok(read) = self.certificates.results.try_recv() {
+        while let Some(read) = self.certificates.results.take() {
             self.certificates.in_progress = self.certificates.in_progress.saturating_sub(1);
             match read {
                 Read::Credentials(request_id, read) => {

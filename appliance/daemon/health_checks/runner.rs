@@ -4,6 +4,7 @@ use super::Wake;
 use super::monitor::{CheckReport, TargetMonitor};
 use super::probe::{Failure, Probe};
 use super::schedule::{CheckId, Outcome, Schedule, TargetCheck};
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use mio::{Events, Poll, Token, Waker};
 use rustix::process::{Resource, getrlimit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +42,7 @@ pub(super) enum Message {
 pub(super) struct RunnerHandle {
     /// The channel that sends the health check thread a new set of checks, or `None` to end it.
     commands: Sender<Option<Checks>>,
-    messages: Receiver<Message>,
+    messages: Mailbox<Message>,
     waker: Arc<Waker>,
 }
 
@@ -50,7 +51,7 @@ impl RunnerHandle {
     pub(super) fn start(own: Ipv4Addr, spawn: Spawn, wake: Wake) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKE)?);
-        let ((commands, received), (sent, messages)) = (channel(), channel());
+        let ((commands, received), (sent, messages)) = (channel(), mailbox());
         let runner = Runner {
             own,
             poll,
@@ -71,7 +72,7 @@ impl RunnerHandle {
     }
 
     pub(super) fn next_message(&self) -> Option<Message> {
-        self.messages.try_recv().ok()
+        self.messages.take()
     }
 
     fn command(&self, command: Option<Checks>) {
@@ -90,13 +91,13 @@ impl Drop for RunnerHandle {
 /// The health check thread's channel to the controller. Dropping it reports the thread's end, also
 /// after a panic.
 struct Reporter {
-    messages: Sender<Message>,
+    messages: MailboxSender<Message>,
     wake: Wake,
 }
 
 impl Reporter {
     fn send(&self, message: Message) {
-        if self.messages.send(message).is_ok() {
+        if self.messages.send(message) {
             (self.wake)();
         }
     }

@@ -5,6 +5,7 @@ use super::report::{Reporter, Reports};
 use super::routes::RoutePublisher;
 use super::spis::{SpiFollower, SpiSource};
 use crate::common::log;
+use crate::common::mailbox::Mailbox;
 use crate::daemon::platform::descriptor_store::{self, PORT_GUARD};
 use holdfast_bgp::{LOCAL_PORTS, PORT};
 use holdfast_datapath::{HostTable, LearnedAddresses, MachineRoutes, Tables, WorkerCommand};
@@ -195,7 +196,7 @@ enum Change {
 #[derive(Debug)]
 pub(in crate::daemon::worker) struct ClaimsThread {
     changes: Sender<Change>,
-    routes: Receiver<Arc<MachineRoutes>>,
+    routes: Mailbox<Arc<MachineRoutes>>,
     facts: Facts,
     /// Present if the interface receives IKE and ESP.
     spis: Option<SpiSource>,
@@ -264,7 +265,7 @@ impl ClaimsThread {
 
     /// Returns the machine's routes if they have changed. Never blocks.
     pub(in crate::daemon::worker) fn take_routes(&self) -> Option<Arc<MachineRoutes>> {
-        self.routes.try_recv().ok()
+        self.routes.take()
     }
 
     fn send(&self, change: Change) {

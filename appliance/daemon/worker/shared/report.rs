@@ -4,6 +4,7 @@
 //! of each can wait, and neither side blocks.
 
 use crate::common::log;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use holdfast_api::Problem;
 use holdfast_datapath::{NatTable, SkippedPorts};
 use holdfast_member::HostReport;
@@ -19,21 +20,21 @@ const RESTORE_ROUNDS: u8 = 15;
 /// The controller's end.
 #[derive(Debug)]
 pub(in crate::daemon::worker) struct Reports {
-    reports: Receiver<HostReport>,
+    reports: Mailbox<HostReport>,
     tables: SyncSender<NatTable>,
 }
 
 impl Reports {
     /// Takes the waiting report, and answers it.
     pub(in crate::daemon::worker) fn take(&self, table: &NatTable) -> Option<HostReport> {
-        self.reports.try_recv().ok().inspect(|_| _ = self.tables.try_send(table.clone()))
+        self.reports.take().inspect(|_| _ = self.tables.try_send(table.clone()))
     }
 }
 
 /// The thread's end.
 #[derive(Debug)]
 pub(super) struct Reporter {
-    reports: SyncSender<HostReport>,
+    reports: MailboxSender<HostReport>,
     tables: Receiver<NatTable>,
     side: Side,
     own: Ipv4Addr,
@@ -45,7 +46,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub(super) fn new(sides: &[Side], own: Ipv4Addr) -> (Self, Reports) {
-        let ((to_controller, reports), (to_thread, tables)) = (sync_channel(1), sync_channel(1));
+        let ((to_controller, reports), (to_thread, tables)) = (mailbox(), sync_channel(1));
         let side = if sides.contains(&Side::Inside) { Side::Inside } else { Side::Outside };
         let lro = Lro::default();
         (
@@ -76,7 +77,7 @@ impl Reporter {
         let strays = keeper.stray_ike().iter();
         let strays =
             strays.map(|it| Problem::ike_not_served(it.source, it.destination, &it.interface));
-        let _ = self.reports.try_send(HostReport {
+        let report = HostReport {
             side: self.side,
             address: self.own,
             ports: Arc::new(SkippedPorts::new(keeper.machine_ports())),
@@ -89,6 +90,7 @@ impl Reporter {
                 .chain(keeper.pool_overlaps().iter().map(Problem::pool_overlaps_subnet))
                 .collect(),
             notices: shortage.into_iter().chain(strays).collect(),
-        });
+        };
+        self.reports.send_within(1, report);
     }
 }

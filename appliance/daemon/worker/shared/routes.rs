@@ -1,24 +1,24 @@
 //! Passes a shared interface's routes on: the machine's to the controller, and the blocking routes
 //! for peers to the disk.
 
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::common::peer_blocks;
 use holdfast_datapath::MachineRoutes;
 use holdfast_netdev::Keeper;
 use holdfast_packet::route::MachineRoute;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 pub(super) struct RoutePublisher {
-    controller: SyncSender<Arc<MachineRoutes>>,
+    controller: MailboxSender<Arc<MachineRoutes>>,
     sent: Vec<MachineRoute>,
     file: Option<PathBuf>,
     saved: String,
 }
 
 impl RoutePublisher {
-    pub(super) fn new(file: Option<PathBuf>) -> (Self, Receiver<Arc<MachineRoutes>>) {
-        let (controller, receiver) = sync_channel(1);
+    pub(super) fn new(file: Option<PathBuf>) -> (Self, Mailbox<Arc<MachineRoutes>>) {
+        let (controller, receiver) = mailbox();
         (Self { controller, sent: Vec::new(), file, saved: String::new() }, receiver)
     }
 
@@ -26,7 +26,7 @@ impl RoutePublisher {
     pub(super) fn publish(&mut self, keeper: &Keeper) -> Result<(), String> {
         let routes = keeper.machine_routes();
         if routes != self.sent
-            && self.controller.try_send(MachineRoutes::new(routes.to_vec()).into()).is_ok()
+            && self.controller.send_within(1, MachineRoutes::new(routes.to_vec()).into())
         {
             self.sent = routes.to_vec();
         }
