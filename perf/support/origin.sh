@@ -1,7 +1,8 @@
 # shellcheck shell=bash
-# Records the commit and the CPU of results, in the form that report.rs uses. Sourced, never run.
+# Records the commit and the CPU of results, also for report.rs. Sourced, never run.
 
-# Prints the commit and the CPU, separated by a comma.
+# Prints the commit and the CPU, separated by a comma. The commit ends in `-dirty` if more than results and documents
+# have changed.
 origin() {
   local changes model
   changes=$(git status --porcelain --untracked-files=no -- ':!perf/results' ':!*.md')

@@ -3,7 +3,7 @@
 //! Every benchmark therefore accepts `--json FILE`, and `--results`, which `./perf/run` passes to
 //! replace the stored results.
 
-use super::clock::{self, Tsc};
+use super::clock::Tsc;
 use serde_json::{Value, json};
 use std::fmt;
 use std::fs;
@@ -11,17 +11,15 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The commit that is checked out, with the suffix `-dirty` if more than results and documents have
-/// changed.
-static COMMIT: LazyLock<String> = LazyLock::new(|| {
-    let git = |words: &str| {
-        let output = Command::new("git").current_dir(root()).args(words.split(' ')).output();
-        output.map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned()).unwrap_or_default()
-    };
-    let changes = git("status --porcelain --untracked-files=no -- :!perf/results :!*.md");
-    git("rev-parse --short=8 HEAD") + if changes.is_empty() { "" } else { "-dirty" }
+/// The commit and the CPU of this run, as the scripts record them.
+static ORIGIN: LazyLock<[String; 2]> = LazyLock::new(|| {
+    let script = ". perf/support/origin.sh && origin";
+    let output = Command::new("bash").current_dir(root()).args(["-c", script]).output();
+    let line = String::from_utf8(output.expect("bash runs").stdout).expect("the origin is text");
+
+    let (commit, cpu) = line.trim().split_once(',').expect("the origin has two fields");
+    [commit, cpu].map(str::to_owned)
 });
-static CPU: LazyLock<String> = LazyLock::new(|| clock::machine().replace(',', ""));
 
 /// One row of benchmark results, with the parameters that identify it. Fields that do not apply are
 /// `None`.
@@ -85,7 +83,8 @@ impl Row {
         let rounded = |figure: Option<f64>| json!(figure.map(|f| (f * 100.0).round() / 100.0));
         let cycles = |at: usize| rounded(self.cycles.map(|cycles| cycles[at]));
         let ratio = |at: usize| json!(self.ratio.map(|ratio| (ratio[at] * 1e3).round() / 1e3));
-        let [commit, cpu] = self.origin.unwrap_or_else(|| [Some(&*COMMIT), Some(&*CPU)]);
+        let [commit, cpu] =
+            self.origin.unwrap_or_else(|| ORIGIN.each_ref().map(|it| Some(it.as_str())));
         [
             ("direction", json!(self.direction)),
             ("aead", json!(self.aead)),
@@ -346,10 +345,8 @@ fn write_readme(file: &Path, bench: &str, text: &str) {
     }
     let (before, rest) = readme.split_once(&begin).expect("the README has the first line");
     let (_, after) = rest.split_once(&end).expect("the README has the second line");
-    let (machine, mhz) = (clock::machine(), Tsc::of_this_machine().mhz);
-    let whole = format!(
-        "{before}{begin}\n{machine}, {mhz} MHz TSC, commit {}. {text}{end}{after}",
-        *COMMIT
-    );
+    let ([commit, cpu], mhz) = (&*ORIGIN, Tsc::of_this_machine().mhz);
+    let whole =
+        format!("{before}{begin}\n{cpu}, {mhz} MHz TSC, commit {commit}. {text}{end}{after}");
     fs::write(file, whole).expect("the README can be written");
 }

@@ -13,15 +13,15 @@ use holdfast_packet::{Side, frame, ipv4};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-const HOST: End = (Ipv4Addr::new(10, 0, 2, 7), 5_000);
+pub(super) const HOST: End = (Ipv4Addr::new(10, 0, 2, 7), 5_000);
 const NEIGHBOUR: End = (Ipv4Addr::new(10, 0, 2, 8), 5_000);
 const SHARED: Ipv4Addr = Ipv4Addr::new(172, 30, 6, 1);
-const BLOCK: NatBlock = NatBlock { address: SHARED, first_port: 2_048 };
+pub(super) const BLOCK: NatBlock = NatBlock { address: SHARED, first_port: 2_048 };
 /// The first partner's [`ALICE`] as the inside sees her.
-const PARTNER: End = (Ipv4Addr::new(10, 201, 0, 7), ALICE.1);
+pub(super) const PARTNER: End = (Ipv4Addr::new(10, 201, 0, 7), ALICE.1);
 
 /// Returns a worker without port blocks whose peer is the first partner, and the second partner.
-fn partners(allow: Option<&[AccessRule]>) -> (Bench, Peer) {
+pub(super) fn partners(allow: Option<&[AccessRule]>) -> (Bench, Peer) {
     let inside = TrafficSelector::prefix(HOST.0, 24);
     let local =
         LocalMaps::new(Vec::new(), &[ManyToOne { inside: inside.addresses, address: SHARED }]);

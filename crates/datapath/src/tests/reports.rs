@@ -2,22 +2,16 @@
 //! reports.
 
 use super::bench::*;
+use super::many_to_one;
 use super::source_nat::*;
-use crate::{
-    AccessTable, DropReason, Mapping, NatBlock, NatPeer, SaException, SaRef, TargetDelivery,
-    WorkerEvent,
-};
-use holdfast_ipsec::{
-    AddressRange, ChildSaParameters, ConnectionId, Encapsulation, LocalMaps, ManyToOne, OutboundSa,
-    PrefixMap, RuleBook, Selectors, SequenceRange, TrafficSelector,
-};
+use crate::{DropReason, NatBlock, TargetDelivery, WorkerEvent};
+use holdfast_ipsec::{ChildSaParameters, Encapsulation, OutboundSa, SequenceRange};
 use holdfast_packet::checksum::{Sum, checksum};
 use holdfast_packet::ipv4::{self, PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::tcp::FLAG_ACK;
 use holdfast_packet::{BURST, HeapBuf, PacketBuf, frame};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 /// A worker with one SA, and the set of numbers that its replay window should have accepted.
 struct Window {
@@ -156,32 +150,6 @@ enum Nat {
 
 const NATS: [Nat; 3] = [Nat::Source, Nat::Delivery, Nat::ManyToOne];
 
-/// Returns a worker that hides the network of `host` from its peer, whose [`CLIENT`] the inside knows
-/// as `partner`.
-fn with_many_to_one(host: Ipv4Addr, partner: Ipv4Addr) -> Bench {
-    let (inside, address) = (TrafficSelector::prefix(host, 24), Ipv4Addr::new(172, 30, 6, 1));
-    let local = LocalMaps::new(Vec::new(), &[ManyToOne { inside: inside.addresses, address }]);
-    let just = |address: Ipv4Addr| vec![TrafficSelector::host(address)];
-    let selectors = Selectors { local: just(address), remote: just(CLIENT) };
-    let mut bench =
-        Bench::with_sas(&ChildSaParameters { selectors, ..parameters(0, Encapsulation::Esp) });
-    bench.add_router();
-    let book = RuleBook::new([("test", None, &[][..])]).with_local_maps([("test", &local)]);
-    bench.tables.access = AccessTable::new(Arc::new(book));
-    let selectors = Arc::new(Selectors { local: vec![inside], remote: just(partner) });
-    let slot = bench.spi().into();
-    bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, slot });
-    let [peer, mapped] = [CLIENT, partner].map(|it| AddressRange::only(it.into()));
-    let mapping = Some(Mapping { maps: [PrefixMap { peer, mapped }].into(), local, selectors });
-    let exception = SaException { connection: ConnectionId::of("test"), mapping };
-    bench.tables.access.set_exception(slot, Some(exception));
-    let peer =
-        NatPeer { holder: 0, address: None, previous: None, source_nat: false, is_site: false };
-    bench.tables.nat.set_peer(slot, Some(peer));
-    bench.grant(NatBlock { address, first_port: 2_048 }, 0);
-    bench
-}
-
 /// One direction through a NAT.
 struct Path {
     bench: Bench,
@@ -206,8 +174,9 @@ impl Path {
                 (bench, CLIENT, (COMMON, 80), (target_address(1), 80))
             }
             Nat::ManyToOne => {
-                let (host, partner) = (Ipv4Addr::new(10, 0, 2, 7), Ipv4Addr::new(10, 201, 0, 7));
-                (with_many_to_one(host, partner), host, (partner, ALICE.1), ALICE)
+                let (mut bench, _) = many_to_one::partners(None);
+                bench.grant(many_to_one::BLOCK, 0);
+                (bench, many_to_one::HOST.0, many_to_one::PARTNER, ALICE)
             }
         };
         let is_from_peer = !matches!(nat, Nat::ManyToOne);
