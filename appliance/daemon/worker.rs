@@ -189,6 +189,8 @@ pub struct WorkerSet {
     queue_watches: [QueueWatch; 2],
     /// The number of frames that the controller has dropped on their way to the ports.
     pub(crate) unsent_frames: u64,
+    /// Further events, which a benchmark raises in place of busier workers.
+    pub simulated_events: Option<holdfast_datapath::RingReceiver<WorkerEvent>>,
 }
 
 /// The controller's calls into DPDK. They are indirect, so that only a program that calls [`start`]
@@ -393,7 +395,8 @@ impl WorkerSet {
     /// Takes the oldest event that a worker thread has sent to the controller, excluding the frames
     /// that it passes to the controller.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
-        self.workers.get(worker as usize)?.rings.events.pop_event()
+        let event = self.workers.get(worker as usize)?.rings.events.pop_event();
+        event.or_else(|| self.simulated_events.as_ref()?.pop())
     }
 
     /// Lets the next worker event wake the controller, and returns whether an event is already

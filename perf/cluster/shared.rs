@@ -9,7 +9,7 @@ use crate::{Arguments, Result, nat};
 use holdfast_testbed::member::Status;
 use holdfast_testbed::process::run as run_program;
 use holdfast_testbed::wait::sleep_for;
-use rig::{Fed, FedRig, WORKERS};
+use rig::{FedRig, WORKERS};
 use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -29,8 +29,6 @@ const STEADY: Duration = Duration::from_secs(30);
 const STEADY_STEP: Duration = Duration::from_millis(2);
 const DPD_INTERVAL_S: f64 = 30.0;
 const REKEY_INTERVAL_S: f64 = 3_600.0;
-/// The packets between two grants of an SA, which asks when half of its first numbers are used.
-const PACKETS_PER_GRANT: f64 = (1 << 19) as f64;
 /// The share of the inbound packets that open a NAT flow, as in the mixed traffic.
 const NEW_FLOW_SHARE: f64 = 0.01;
 const REKEY_LIMIT: Duration = Duration::from_secs(60);
@@ -38,6 +36,10 @@ const REKEY_LIMIT: Duration = Duration::from_secs(60);
 const WAIT_BUDGET_MS: f64 = 5.0;
 const CPU_BUDGET_PERCENT: f64 = 50.0;
 const LINK_BUDGET_MBPS: f64 = 1_000.0;
+const MARK_BUDGET_BYTES: f64 = 2.0;
+
+/// The share of the DPD requests that must be answered for the controller's CPU time to count.
+const ANSWERED_SHARE_MIN: f64 = 0.98;
 
 /// The threads below this share of a core, in percent, are not reported.
 const REPORTED_PERCENT_MIN: f64 = 0.5;
@@ -108,24 +110,25 @@ pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
 
 fn measure_cluster(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
     rig.connect(findings.tunnels)?;
+    rig.limit_link("1gbit")?;
     controller(rig, flow_seconds, findings)?;
 
     // The first batches add every SA to the tables of marks.
     let pps = findings.pps;
-    rig.feed(pps, RECOVERY)?.finish()?;
+    rig.feed([pps, 0.0], RECOVERY)?.finish()?;
 
-    marks(rig, "an eighth of the load", pps / 8.0, findings)?;
-    marks(rig, "half of the load", pps / 2.0, findings)?;
-    let (fed, link_mbps) = marks(rig, "the reference load", pps, findings)?;
-    findings.budgets.push(("the marks' mean wait of 5 ms", fed.wait_ms / WAIT_BUDGET_MS));
-    findings.budgets.push(("a cluster link of 1 Gbit/s", link_mbps / LINK_BUDGET_MBPS));
+    marks(rig, "an eighth of the load", pps / 8.0, Controller::Idle, findings)?;
+    marks(rig, "half of the load", pps / 2.0, Controller::Idle, findings)?;
+    let budgets = marks(rig, "the reference load", pps, Controller::Idle, findings)?;
+    findings.budgets.extend(budgets);
 
-    marks(rig, "twice the load", 2.0 * pps, findings)?;
+    marks(rig, "the reference load with the steady work", pps, Controller::Busy, findings)?;
+    marks(rig, "twice the load with the steady work", 2.0 * pps, Controller::Busy, findings)?;
     rig.limit_link("100mbit")?;
-    marks(rig, "a link of 100 Mbit/s", pps, findings).map(drop)
+    marks(rig, "a link of 100 Mbit/s", pps, Controller::Idle, findings).map(drop)
 }
 
-/// Measures the pool. Its lock serves at least as many buffers as two cores can pass through it.
+/// Measures the rate at which buffers pass the pool's lock.
 fn pool(daemon: &Path, findings: &mut Findings) -> Result {
     let output = run_program(&daemon.to_string_lossy(), &["--pool"])?;
     let rates: Value = serde_json::from_str(output.lines().last().unwrap_or_default())?;
@@ -140,32 +143,45 @@ fn pool(daemon: &Path, findings: &mut Findings) -> Result {
     Ok(())
 }
 
-/// Measures the controller while the peers send DPD requests and rekey.
-fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
-    const CASE: &str = "steady work";
-    let tunnels = findings.tunnels as usize;
-    let check_rate = tunnels as f64 / DPD_INTERVAL_S;
-    // A rekey stands in for each grant. It also reserves sequence numbers, and costs more.
-    let rekey_rate = tunnels as f64 / REKEY_INTERVAL_S + findings.pps / PACKETS_PER_GRANT;
-
-    let (watches, start) = (rig.watch_cpu()?, Instant::now());
+/// Makes the peers send their DPD requests and rekey for `duration`. Returns the numbers of both.
+fn keep_peers_busy(rig: &FedRig, tunnels: u32, duration: Duration) -> Result<[f64; 2]> {
+    let (tunnels, start) = (tunnels as usize, Instant::now());
     let (mut checks, mut rekeys) = (0, 0);
-    while start.elapsed() < STEADY {
-        let due = |rate: f64| (start.elapsed().as_secs_f64() * rate) as usize;
-        let (checks_due, rekeys_due) = (due(check_rate), due(rekey_rate));
+
+    while start.elapsed() < duration {
+        let due = |interval_s: f64| start.elapsed().as_secs_f64() / interval_s * tunnels as f64;
+        let [checks_due, rekeys_due] =
+            [DPD_INTERVAL_S, REKEY_INTERVAL_S].map(|it| due(it) as usize);
         (checks..checks_due).for_each(|it| rig.swarm.start_liveness_check(it % tunnels));
         (rekeys..rekeys_due).for_each(|it| rig.swarm.start_rekey(tunnels - 1 - it % tunnels));
 
         (checks, rekeys) = (checks_due, rekeys_due);
         sleep_for(STEADY_STEP)?;
     }
+    Ok([checks as f64, rekeys as f64])
+}
+
+/// Measures the controller while it grants sequence numbers, and the peers send DPD requests and rekey.
+fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
+    const CASE: &str = "steady work";
+    let (watches, bytes_before) = (rig.watch_cpu()?, rig.sent_bytes()?);
+    let feeding = rig.feed([0.0, findings.pps], STEADY)?;
+    let [checks, rekeys] = keep_peers_busy(rig, findings.tunnels, STEADY)?;
+    let fed = feeding.finish()?;
+
     let answered = rig.swarm.answered_liveness_checks() as f64;
     let owner = findings.add_threads(CASE, watches)?;
+    let megabits = (rig.sent_bytes()? - bytes_before) * 8.0 / 1e6;
     rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
+    if answered < ANSWERED_SHARE_MIN * checks {
+        return Err(format!("only {answered} of {checks} DPD requests were answered").into());
+    }
 
-    findings.add(CASE, "DPD requests", check_rate, "1/s");
-    findings.add(CASE, "DPD requests answered", 100.0 * answered / checks as f64, "%");
-    findings.add(CASE, "rekeys", rekey_rate, "1/s");
+    let seconds = STEADY.as_secs_f64();
+    findings.add(CASE, "requests for sequence numbers", fed.grants / seconds, "1/s");
+    findings.add(CASE, "DPD requests answered", answered / seconds, "1/s");
+    findings.add(CASE, "rekeys", rekeys / seconds, "1/s");
+    findings.add(CASE, "link to both followers", megabits / seconds, "Mbit/s");
 
     let nat_percent = 100.0 * flow_seconds * NEW_FLOW_SHARE * findings.pps;
     findings.add("NAT", "owner's controller for each new flow", flow_seconds * 1e6, "µs");
@@ -176,31 +192,47 @@ fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> R
     Ok(())
 }
 
-/// Measures the marks of `pps` packets a second, and the recovery. Also returns the link's Mbit/s.
-fn marks(rig: &mut FedRig, case: &str, pps: f64, findings: &mut Findings) -> Result<(Fed, f64)> {
+/// Whether the controller does its steady work while the marks are measured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Controller {
+    Idle,
+    Busy,
+}
+
+/// Measures the marks of `pps` packets a second, and the recovery. Returns the used shares of budgets.
+fn marks(
+    rig: &mut FedRig,
+    case: &str,
+    pps: f64,
+    controller: Controller,
+    findings: &mut Findings,
+) -> Result<[(&'static str, f64); 4]> {
+    let is_busy = controller == Controller::Busy;
     let (epoch, bytes_before) = (rig.status()?.epoch(), rig.sent_bytes()?);
     let watches = rig.watch_cpu()?;
-    let feeding = rig.feed(pps, LOAD)?;
-    sleep_for(LOAD - RECOVERY)?;
+    let feeding = rig.feed([pps, if is_busy { pps } else { 0.0 }], LOAD)?;
+    keep_peers_busy(rig, if is_busy { findings.tunnels } else { 0 }, LOAD - RECOVERY)?;
+
     let under_load = rig.status()?;
     let fed = feeding.finish()?;
-    findings.add_threads(case, watches)?;
+    let owner = findings.add_threads(case, watches)?;
     let bytes = rig.sent_bytes()? - bytes_before;
 
-    rig.feed(LIGHT_PPS, RECOVERY)?.finish()?;
-    let (recovered, light) = (rig.status()?, rig.feed(LIGHT_PPS, RECOVERY)?.finish()?);
-    if recovered.epoch() != epoch || fed.lease_left_ms == 0.0 {
+    rig.feed([LIGHT_PPS, 0.0], RECOVERY)?.finish()?;
+    let (recovered, light) = (rig.status()?, rig.feed([LIGHT_PPS, 0.0], RECOVERY)?.finish()?);
+    if recovered.epoch() != epoch {
         return Err(format!("the owner has lost its lease under {case}").into());
     }
+    rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
 
-    let link_mbps = bytes * 8.0 / LOAD.as_secs_f64() / 1e6;
+    let (link_mbps, mark_bytes) = (bytes * 8.0 / LOAD.as_secs_f64() / 1e6, bytes / 2.0 / fed.marks);
     findings.add(case, "offered", fed.offered / LOAD.as_secs_f64() / 1e6, "Mpps");
     findings.add(case, "delivered", 100.0 * fed.released / (fed.released + fed.dropped), "%");
     findings.add(case, "mean wait", fed.wait_ms, "ms");
     findings.add(case, "longest wait", fed.longest_wait_ms, "ms");
     findings.add(case, "least time left on the lease", fed.lease_left_ms, "ms");
     findings.add(case, "link to both followers", link_mbps, "Mbit/s");
-    findings.add(case, "bytes for each mark and follower", bytes / 2.0 / fed.marks, "octets");
+    findings.add(case, "bytes for each mark and follower", mark_bytes, "octets");
     findings.add(case, "mean wait of a light load 1 s later", light.wait_ms, "ms");
 
     for (when, status) in [("under load", under_load), ("1 s later", recovered)] {
@@ -208,7 +240,13 @@ fn marks(rig: &mut FedRig, case: &str, pps: f64, findings: &mut Findings) -> Res
             findings.add(case, &format!("status {when} has {code}"), 1.0, "notice");
         }
     }
-    Ok((fed, link_mbps))
+
+    Ok([
+        ("the marks' mean wait of 5 ms", fed.wait_ms / WAIT_BUDGET_MS),
+        ("half a core for the marks", owner.percent("marks") / CPU_BUDGET_PERCENT),
+        ("two bytes for each mark", mark_bytes / MARK_BUDGET_BYTES),
+        ("a cluster link of 1 Gbit/s", link_mbps / LINK_BUDGET_MBPS),
+    ])
 }
 
 fn codes_about_marks(status: &Status) -> impl Iterator<Item = &str> {

@@ -23,8 +23,10 @@ fn main() -> Result {
 
     program::main(Some(|options, tables| {
         let socket = std::env::var_os(SOCKET_VARIABLE).ok_or("HOLDFAST_FEEDER is not set")?;
-        feeder::start(socket.as_ref(), options)?;
+        let events = feeder::start(socket.as_ref(), options)?;
 
-        Ok(worker::start(options, tables)?)
+        let mut workers = worker::start(options, tables)?;
+        workers.simulated_events = Some(events);
+        Ok(workers)
     }))
 }

@@ -1,15 +1,20 @@
 //! Writes the marks of more packets than this machine can decrypt.
 //!
 //! The daemon's workers hold the SAs, but receive no ESP. This thread takes their side of the mark
-//! cells: it raises the marks of random SAs, and notes when those packets are released.
+//! cells: it raises the marks of random SAs, and notes when those packets are released. It also
+//! asks for outbound sequence numbers, as workers that encrypt as many packets would.
 //!
-//! A client writes a line with a packet rate and a number of seconds. It then reads a line of JSON.
+//! A client writes a line with the inbound and outbound packet rates and a number of seconds. It then
+//! reads a line of JSON.
 
 use crate::Result;
 use holdfast::common::clock;
 use holdfast::common::os::set_realtime_priority;
 use holdfast::daemon::worker::WorkerOptions;
-use holdfast_datapath::{LeaseCell, MarkCells};
+use holdfast_datapath::{
+    EVENT_RING, LeaseCell, MarkCells, RingReceiver, RingSender, WorkerEvent, ring,
+};
+use holdfast_ipsec::Spi;
 use holdfast_packet::{BURST, Nanos};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -23,6 +28,9 @@ use std::time::Duration;
 /// The packets that a worker can hold. It is the default for 16 workers with NICs.
 const HELD_PER_WORKER: u64 = 50_000;
 
+/// The smallest grant of sequence numbers. A faster SA gets a second of its traffic.
+const GRANT_PACKETS_MIN: f64 = 1_024.0;
+
 /// The feeder's sleep, during which the standbys can use its CPU.
 const TICK: Duration = Duration::from_micros(150);
 
@@ -34,12 +42,16 @@ const WAKING_GAP_NS: u64 = 450_000;
 const PRIORITY: i32 = 90;
 
 /// Starts the feeder, and waits until it has its priority, which the daemon cannot set later.
-pub(crate) fn start(socket: &Path, options: &WorkerOptions) -> Result {
+/// Returns the ring of its events for the controller.
+pub(crate) fn start(socket: &Path, options: &WorkerOptions) -> Result<RingReceiver<WorkerEvent>> {
+    let (events, for_controller) = ring(EVENT_RING);
     let listener = UnixListener::bind(socket)?;
     let mut feeder = Feeder {
         gates: options.marks.iter().cloned().map(Gate::new).collect(),
         lease: options.lease.clone(),
         wake_marks: Arc::clone(&options.wake_marks),
+        wake_controller: Arc::clone(&options.wake),
+        events,
         random: Random(1),
     };
 
@@ -50,13 +62,16 @@ pub(crate) fn start(socket: &Path, options: &WorkerOptions) -> Result {
         // The client notices a failure as a missing reply.
         listener.incoming().flatten().for_each(|client| drop(feeder.serve(client)));
     })?;
-    Ok(started.recv()??)
+    started.recv()??;
+    Ok(for_controller)
 }
 
 struct Feeder {
     gates: Vec<Gate>,
     lease: LeaseCell,
     wake_marks: Arc<dyn Fn() + Send + Sync>,
+    wake_controller: Arc<dyn Fn() + Send + Sync>,
+    events: RingSender<WorkerEvent>,
     random: Random,
 }
 
@@ -64,14 +79,18 @@ impl Feeder {
     fn serve(&mut self, mut client: UnixStream) -> Result {
         let mut line = String::new();
         BufReader::new(&client).read_line(&mut line)?;
-        let (pps, seconds) = line.trim().split_once(' ').ok_or("a request has two numbers")?;
+        let [inbound_pps, outbound_pps, seconds]: [f64; 3] = serde_json::from_str(&line)?;
 
-        let totals = self.feed(pps.parse()?, seconds.parse()?);
+        let totals = self.feed(inbound_pps, outbound_pps, seconds);
         Ok(writeln!(client, "{}", totals.to_json())?)
     }
 
-    fn feed(&mut self, pps: f64, seconds: f64) -> Totals {
-        let sas: usize = self.gates.iter_mut().map(Gate::begin).sum();
+    fn feed(&mut self, inbound_pps: f64, outbound_pps: f64, seconds: f64) -> Totals {
+        self.gates.iter_mut().for_each(Gate::begin);
+        let marks = self.gates.iter().flat_map(|gate| gate.cells.marks());
+        let spis: Vec<Spi> = marks.filter_map(|(sa, _)| sa.spi()).collect();
+        let sas = spis.len();
+
         let mut totals = Totals { lease_left_ns: u64::MAX, ..Totals::default() };
         let (start, mut queued_at) = (clock::now(), Nanos::ZERO);
 
@@ -85,7 +104,9 @@ impl Feeder {
                 return totals;
             }
 
-            let packets_per_sa = elapsed * pps / sas as f64;
+            self.ask_for_numbers(&spis, outbound_pps / sas as f64, elapsed, &mut totals);
+
+            let packets_per_sa = elapsed * inbound_pps / sas as f64;
             for gate in &mut self.gates {
                 if gate.receive(packets_per_sa, &mut self.random, &mut totals) {
                     let now = clock::now();
@@ -96,6 +117,26 @@ impl Feeder {
             }
             thread::sleep(TICK);
         }
+    }
+
+    /// Raises the requests that are due after `elapsed` seconds, for one SA after another.
+    fn ask_for_numbers(&self, spis: &[Spi], pps_per_sa: f64, elapsed: f64, totals: &mut Totals) {
+        let grants_per_sa = elapsed * pps_per_sa / pps_per_sa.max(GRANT_PACKETS_MIN);
+        let due = (grants_per_sa * spis.len() as f64) as usize;
+        if totals.grants >= due {
+            return;
+        }
+
+        let rate_pps = pps_per_sa as u64;
+        for number in totals.grants..due {
+            let id = spis[number % spis.len()];
+            let event = WorkerEvent::RangeLow { id, next: 1, remaining: 0, bytes: 0, rate_pps };
+            if self.events.push(event).is_err() {
+                break;
+            }
+            totals.grants += 1;
+        }
+        (self.wake_controller)();
     }
 }
 
@@ -122,11 +163,10 @@ impl Gate {
         Self { cells, assigned: Vec::new(), waiting: VecDeque::new(), head: 0, offered: 0 }
     }
 
-    /// Prepares for a request, and returns the number of the worker's SAs.
-    fn begin(&mut self) -> usize {
+    /// Prepares for a request.
+    fn begin(&mut self) {
         self.assigned = self.cells.assigned().collect();
         self.offered = 0;
-        self.assigned.len()
     }
 
     /// Queues the packets that are due, as far as there is room. Returns whether it queued any.
@@ -175,6 +215,7 @@ struct Totals {
     dropped: u64,
     released: u64,
     marks: f64,
+    grants: usize,
     waited_ns: f64,
     longest_wait_ns: u64,
     /// The least time that was left on the lease.
@@ -188,6 +229,7 @@ impl Totals {
             "dropped": self.dropped,
             "released": self.released,
             "marks": self.marks,
+            "grants": self.grants,
             "wait_ms": self.waited_ns / self.released.max(1) as f64 / 1e6,
             "longest_wait_ms": self.longest_wait_ns as f64 / 1e6,
             "lease_left_ms": self.lease_left_ns as f64 / 1e6,

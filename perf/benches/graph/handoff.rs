@@ -1,9 +1,9 @@
 //! Measures what a packet costs with 16 workers, including its hand-off to the worker of its SA.
 //!
 //! The workers of a *team* take turns: each receives one burst, and takes what the others have handed
-//! to it. Only the polls are timed. On one CPU, no cache line moves between cores, so a team of two
-//! workers also runs on two CPUs. The difference is the cost of crossing, which is added for each
-//! hand-off of the large team.
+//! to it. Only the polls are timed. On one CPU, no cache line moves between cores, so the team also runs
+//! on two CPUs. The difference is the cost of crossing for half of the packets, from which that for
+//! all hand-offs is calculated.
 
 use crate::bench::POLL_US;
 use crate::port::{LoopPort, PooledBuf};
@@ -46,14 +46,12 @@ const fn shape(workers: u32, cpus: usize, arrival: Arrival) -> Shape {
     Shape { workers, cpus, arrival }
 }
 
-const SHAPES: [Shape; 7] = [
+const SHAPES: [Shape; 5] = [
     shape(1, 1, Arrival::Steered),
     shape(MANY, 1, Arrival::Steered),
     shape(MANY, 1, Arrival::Spread),
-    shape(2, 1, Arrival::Steered),
-    shape(2, 1, Arrival::Spread),
-    shape(2, CPUS, Arrival::Steered),
-    shape(2, CPUS, Arrival::Spread),
+    shape(MANY, CPUS, Arrival::Steered),
+    shape(MANY, CPUS, Arrival::Spread),
 ];
 
 /// The cycles per packet of one run of each of the [`SHAPES`].
@@ -69,9 +67,9 @@ struct Costs {
 }
 
 impl Costs {
-    fn of([one, steered, spread, near_steered, near, far_steered, far]: Cycles) -> Self {
-        // Two workers hand off every second packet.
-        let crossing = 2.0 * ((far - far_steered) - (near - near_steered));
+    fn of([one, steered, spread, far_steered, far]: Cycles) -> Self {
+        // Every second packet goes to a worker on the other CPU.
+        let crossing = 2.0 * ((far - far_steered) - (spread - steered));
         Self { one, steered, spread, crossing }
     }
 

@@ -82,10 +82,14 @@ impl FedRig {
         Ok(self.cluster.status(self.owner)?)
     }
 
-    /// Makes the owner's feeder begin.
-    pub(super) fn feed(&self, pps: f64, duration: Duration) -> Result<Feeding> {
+    /// Makes the owner's feeder begin, with the inbound and the outbound packet rate.
+    pub(super) fn feed(
+        &self,
+        [inbound, outbound]: [f64; 2],
+        duration: Duration,
+    ) -> Result<Feeding> {
         let mut stream = UnixStream::connect(socket(&self.testbed, self.owner))?;
-        writeln!(stream, "{pps} {}", duration.as_secs_f64())?;
+        writeln!(stream, "{:?}", [inbound, outbound, duration.as_secs_f64()])?;
         Ok(Feeding(stream))
     }
 
@@ -99,7 +103,7 @@ impl FedRig {
     pub(super) fn limit_link(&self, rate: &str) -> Result {
         let device = Link::Management.device();
         let command =
-            format!("tc qdisc add dev {device} root tbf rate {rate} burst 16k latency 50ms");
+            format!("tc qdisc replace dev {device} root tbf rate {rate} burst 16k latency 50ms");
 
         let words: Vec<&str> = command.split(' ').collect();
         Ok(self.testbed.topology.member(self.owner)?.run(&words).map(drop)?)
@@ -133,11 +137,16 @@ fn socket(testbed: &Testbed, member: u8) -> PathBuf {
 pub(super) struct Feeding(UnixStream);
 
 impl Feeding {
-    /// Waits for the end of the load.
+    /// Waits for the end of the load, and fails if the lease has lapsed meanwhile.
     pub(super) fn finish(self) -> Result<Fed> {
         let mut line = String::new();
         BufReader::new(self.0).read_line(&mut line)?;
-        Ok(serde_json::from_str(&line)?)
+
+        let fed: Fed = serde_json::from_str(&line)?;
+        if fed.lease_left_ms == 0.0 {
+            return Err("the owner's lease has lapsed".into());
+        }
+        Ok(fed)
     }
 }
 
@@ -150,6 +159,8 @@ pub(super) struct Fed {
     pub(super) released: f64,
     /// The estimated number of marks that the released packets needed.
     pub(super) marks: f64,
+    /// The requests for outbound sequence numbers.
+    pub(super) grants: f64,
     pub(super) wait_ms: f64,
     pub(super) longest_wait_ms: f64,
     /// The least time that was left on the lease.
