@@ -4,7 +4,7 @@
 mod rig;
 
 use crate::report::{self, Row};
-use crate::threads::{CONTROLLER, CpuUse, CpuWatch};
+use crate::threads::{self, CONTROLLER, CpuUse, CpuWatch};
 use crate::{Arguments, Result, nat};
 use holdfast_testbed::member::Status;
 use holdfast_testbed::process::run as run_program;
@@ -24,8 +24,8 @@ const LOAD: Duration = Duration::from_secs(8);
 const RECOVERY: Duration = Duration::from_secs(1);
 const LIGHT_PPS: f64 = 100_000.0;
 
-/// The time for which the controller's work is measured. It covers several snapshots.
-const STEADY: Duration = Duration::from_secs(30);
+/// The time for which each kind of the controller's work is measured.
+const STEADY: Duration = Duration::from_secs(20);
 const STEADY_STEP: Duration = Duration::from_millis(2);
 const DPD_INTERVAL_S: f64 = 30.0;
 const REKEY_INTERVAL_S: f64 = 3_600.0;
@@ -37,9 +37,6 @@ const WAIT_BUDGET_MS: f64 = 5.0;
 const CPU_BUDGET_PERCENT: f64 = 50.0;
 const LINK_BUDGET_MBPS: f64 = 1_000.0;
 const MARK_BUDGET_BYTES: f64 = 2.0;
-
-/// The share of the DPD requests that must be answered for the controller's CPU time to count.
-const ANSWERED_SHARE_MIN: f64 = 0.98;
 
 /// The threads below this share of a core, in percent, are not reported.
 const REPORTED_PERCENT_MIN: f64 = 0.5;
@@ -91,12 +88,13 @@ pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
     pool(daemon, &mut findings)?;
     let flow_seconds = nat::controller_seconds_per_flow(arguments)?;
 
+    // That rig has confined this process to one CPU, which the daemons would inherit.
+    threads::pin(std::process::id(), |_| 0..2)?;
     let mut rig = FedRig::start(arguments, daemon)?;
     let measured = measure_cluster(&mut rig, flow_seconds, &mut findings);
     if let Some(directory) = &arguments.output {
         rig.testbed.save_files(directory)?;
     }
-    measured?;
 
     let summary = findings.summary();
     print!("\n{summary}");
@@ -105,15 +103,14 @@ pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
     let table = report::table(&findings.rows, &["what", "unit"], "sas", value);
     let is_usual = (tunnels, pps) == (TUNNELS, PPS);
     report::write("shared", &findings.rows, is_usual, &format!("{summary}\n{table}"));
-    Ok(())
+    measured
 }
 
 fn measure_cluster(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
     rig.connect(findings.tunnels)?;
     rig.limit_link("1gbit")?;
-    controller(rig, flow_seconds, findings)?;
 
-    // The first batches add every SA to the tables of marks.
+    // The first batches add every SA to the tables of marks, where the feeder finds their SPIs.
     let pps = findings.pps;
     rig.feed([pps, 0.0], RECOVERY)?.finish()?;
 
@@ -122,10 +119,14 @@ fn measure_cluster(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings)
     let budgets = marks(rig, "the reference load", pps, Controller::Idle, findings)?;
     findings.budgets.extend(budgets);
 
-    marks(rig, "the reference load with the steady work", pps, Controller::Busy, findings)?;
-    marks(rig, "twice the load with the steady work", 2.0 * pps, Controller::Busy, findings)?;
+    marks(rig, "twice the load", 2.0 * pps, Controller::Idle, findings)?;
     rig.limit_link("100mbit")?;
-    marks(rig, "a link of 100 Mbit/s", pps, Controller::Idle, findings).map(drop)
+    marks(rig, "a link of 100 Mbit/s", pps, Controller::Idle, findings)?;
+    rig.limit_link("1gbit")?;
+
+    controller(rig, flow_seconds, findings)?;
+    marks(rig, "twice the load with the steady work", 2.0 * pps, Controller::Busy, findings)
+        .map(drop)
 }
 
 /// Measures the rate at which buffers pass the pool's lock.
@@ -143,13 +144,14 @@ fn pool(daemon: &Path, findings: &mut Findings) -> Result {
     Ok(())
 }
 
-/// Makes the peers send their DPD requests and rekey for `duration`. Returns the numbers of both.
+/// Makes the peers send the DPD requests and rekeys of the reference load, even if they are fewer.
+/// Returns the numbers of both.
 fn keep_peers_busy(rig: &FedRig, tunnels: u32, duration: Duration) -> Result<[f64; 2]> {
     let (tunnels, start) = (tunnels as usize, Instant::now());
     let (mut checks, mut rekeys) = (0, 0);
 
     while start.elapsed() < duration {
-        let due = |interval_s: f64| start.elapsed().as_secs_f64() / interval_s * tunnels as f64;
+        let due = |interval_s: f64| start.elapsed().as_secs_f64() / interval_s * f64::from(TUNNELS);
         let [checks_due, rekeys_due] =
             [DPD_INTERVAL_S, REKEY_INTERVAL_S].map(|it| due(it) as usize);
         (checks..checks_due).for_each(|it| rig.swarm.start_liveness_check(it % tunnels));
@@ -161,33 +163,35 @@ fn keep_peers_busy(rig: &FedRig, tunnels: u32, duration: Duration) -> Result<[f6
     Ok([checks as f64, rekeys as f64])
 }
 
-/// Measures the controller while it grants sequence numbers, and the peers send DPD requests and rekey.
+/// Measures each kind of the controller's work by itself, because two CPUs cannot do all of it for
+/// three members and the peers.
 fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
-    const CASE: &str = "steady work";
-    let (watches, bytes_before) = (rig.watch_cpu()?, rig.sent_bytes()?);
-    let feeding = rig.feed([0.0, findings.pps], STEADY)?;
-    let [checks, rekeys] = keep_peers_busy(rig, findings.tunnels, STEADY)?;
-    let fed = feeding.finish()?;
-
-    let answered = rig.swarm.answered_liveness_checks() as f64;
-    let owner = findings.add_threads(CASE, watches)?;
-    let megabits = (rig.sent_bytes()? - bytes_before) * 8.0 / 1e6;
-    rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
-    if answered < ANSWERED_SHARE_MIN * checks {
-        return Err(format!("only {answered} of {checks} DPD requests were answered").into());
-    }
-
     let seconds = STEADY.as_secs_f64();
-    findings.add(CASE, "requests for sequence numbers", fed.grants / seconds, "1/s");
-    findings.add(CASE, "DPD requests answered", answered / seconds, "1/s");
-    findings.add(CASE, "rekeys", rekeys / seconds, "1/s");
-    findings.add(CASE, "link to both followers", megabits / seconds, "Mbit/s");
+
+    let watches = rig.watch_cpu()?;
+    let fed = rig.feed([0.0, findings.pps], STEADY)?.finish()?;
+    let grants_percent = findings.add_threads("grants", watches)?.percent(CONTROLLER);
+    findings.add("grants", "requests", fed.grants / seconds, "1/s");
+
+    let watches = rig.watch_cpu()?;
+    let feeding = rig.feed([0.0, 0.0], STEADY)?;
+    let [checks, rekeys] = keep_peers_busy(rig, findings.tunnels, STEADY)?;
+    feeding.finish()?;
+    let answered = rig.swarm.answered_liveness_checks() as f64;
+    let owner = findings.add_threads("DPD and rekeys", watches)?;
+    rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
+
+    // Requests that were not answered must not look cheap.
+    let peers_percent = owner.percent(CONTROLLER) * checks / answered;
+    findings.add("DPD and rekeys", "DPD requests", checks / seconds, "1/s");
+    findings.add("DPD and rekeys", "DPD requests answered", answered / seconds, "1/s");
+    findings.add("DPD and rekeys", "rekeys", rekeys / seconds, "1/s");
 
     let nat_percent = 100.0 * flow_seconds * NEW_FLOW_SHARE * findings.pps;
     findings.add("NAT", "owner's controller for each new flow", flow_seconds * 1e6, "µs");
     findings.add("NAT", "the same for 1% of the inbound packets", nat_percent, "% of a core");
 
-    let used = (owner.percent(CONTROLLER) + nat_percent) / CPU_BUDGET_PERCENT;
+    let used = (grants_percent + peers_percent + nat_percent) / CPU_BUDGET_PERCENT;
     findings.budgets.push(("half a core for the controller", used));
     Ok(())
 }
@@ -211,7 +215,10 @@ fn marks(
     let (epoch, bytes_before) = (rig.status()?.epoch(), rig.sent_bytes()?);
     let watches = rig.watch_cpu()?;
     let feeding = rig.feed([pps, if is_busy { pps } else { 0.0 }], LOAD)?;
-    keep_peers_busy(rig, if is_busy { findings.tunnels } else { 0 }, LOAD - RECOVERY)?;
+    match controller {
+        Controller::Idle => sleep_for(LOAD - RECOVERY)?,
+        Controller::Busy => drop(keep_peers_busy(rig, findings.tunnels, LOAD - RECOVERY)?),
+    }
 
     let under_load = rig.status()?;
     let fed = feeding.finish()?;
@@ -223,7 +230,6 @@ fn marks(
     if recovered.epoch() != epoch {
         return Err(format!("the owner has lost its lease under {case}").into());
     }
-    rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
 
     let (link_mbps, mark_bytes) = (bytes * 8.0 / LOAD.as_secs_f64() / 1e6, bytes / 2.0 / fed.marks);
     findings.add(case, "offered", fed.offered / LOAD.as_secs_f64() / 1e6, "Mpps");

@@ -57,7 +57,7 @@ const PORT_IKE: u16 = 500;
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
 /// The poll timeout of the event loop that runs the emulated IPsec peers.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
-/// The receive buffer of an active swarm's sockets, in bytes. It holds a wave of rekeys.
+/// The receive buffer of the swarm's sockets, in bytes. It holds a wave of rekeys.
 const RECEIVE_BUFFER: usize = 4 << 20;
 /// The UDP port of the datagrams that each hold several ESP packets of active peers.
 /// `perf/support/bundles.c` describes them, and must be preloaded into the members.
@@ -403,9 +403,7 @@ impl Peers {
         for local in locals.chain([BUNDLES]) {
             let socket = UdpSocket::bind(local)?;
             socket.set_nonblocking(true)?;
-            if population.is_active {
-                set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
-            }
+            set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
             sockets.push((local, socket));
         }
         Ok(Self {
