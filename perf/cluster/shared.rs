@@ -18,6 +18,10 @@ use std::time::{Duration, Instant};
 const TUNNELS: u32 = 100_000;
 const PPS: f64 = 18e6;
 
+/// The memory of the three members and the peers together.
+const FIXED_KIB: u64 = 4 << 20;
+const KIB_PER_TUNNEL: u64 = 140;
+
 /// The duration of a load. `holdfast status` reports a long wait after 5 s.
 const LOAD: Duration = Duration::from_secs(8);
 /// The time after an overload by which all must be normal, and the packet rate during that time.
@@ -85,6 +89,7 @@ pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
     let pps = arguments.mpps.map_or(PPS, |mpps| mpps * 1e6);
     let mut findings = Findings { tunnels, pps, rows: Vec::new(), budgets: Vec::new() };
 
+    check_memory(tunnels)?;
     pool(daemon, &mut findings)?;
     let flow_seconds = nat::controller_seconds_per_flow(arguments)?;
 
@@ -104,6 +109,22 @@ pub(crate) fn run(arguments: &Arguments, daemon: &Path) -> Result {
     let is_usual = (tunnels, pps) == (TUNNELS, PPS);
     report::write("shared", &findings.rows, is_usual, &format!("{summary}\n{table}"));
     measured
+}
+
+/// Fails if the members and the peers could exhaust the machine's memory.
+fn check_memory(tunnels: u32) -> Result {
+    let info = std::fs::read_to_string("/proc/meminfo")?;
+    let available = info.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let available_kib: u64 = available.unwrap_or_default().trim_end_matches("kB").trim().parse()?;
+
+    let needed_kib = FIXED_KIB + KIB_PER_TUNNEL * u64::from(tunnels);
+    if available_kib < needed_kib {
+        let gib = needed_kib.div_ceil(1 << 20);
+        return Err(
+            format!("{tunnels} tunnels need {gib} GiB of free memory; lower --tunnels").into()
+        );
+    }
+    Ok(())
 }
 
 fn measure_cluster(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
