@@ -22,7 +22,8 @@ impl Member {
                 self.enforce_lifetime(now, spi, wear);
             }
             WorkerEvent::Ambiguous { spi, .. } => {
-                sas.load_now(cx, ike, tables, now, spi);
+                sas.load_now(cx, tables, now, spi);
+                sas.hasten_loading(now);
                 sas.note_ambiguous(spi);
                 if self.may_begin_exchange(now) {
                     // The peer may have slept through the request that would end the doubt.
@@ -30,7 +31,7 @@ impl Member {
                 }
             }
             WorkerEvent::InUse { spi } => {
-                sas.load_now(cx, ike, tables, now, spi);
+                sas.load_now(cx, tables, now, spi);
                 sas.note_in_use(spi);
                 tables.confirm(spi, cx.replica.state());
             }

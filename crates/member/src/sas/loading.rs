@@ -2,13 +2,14 @@
 //!
 //! Restoring 100,000 IKE SAs takes longer than a lease, so it is done in slices, between which
 //! heartbeats are answered. The Child SAs are reviewed first. One that needs a renewal is reviewed at
-//! its first packet, and its IKE SA is then restored at once.
+//! its first packet, and its IKE SA is then restored ahead of the others.
 //!
-//! An IKE SA is also restored at once if a message names it, or if its user is withdrawn. Logins are
+//! An IKE SA is restored at once if a message names it, or if its user is withdrawn. Logins are
 //! dropped until all SAs are restored, and peers retransmit them.
 //!
 //! The slices begin when the workers have resumed all SAs, which they do after any backlog. Where the
-//! controller shares a core with a worker, it would otherwise delay the first packets.
+//! controller shares a core with a worker, it would otherwise delay the first packets. A possible
+//! replay ends that wait, because its tunnel is stopped until the rekey.
 
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
@@ -27,7 +28,9 @@ pub(crate) struct Loading {
     /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
     /// queue.
     loaded: BTreeSet<Spi>,
-    /// The IKE SAs to restore.
+    /// The IKE SAs that are restored first.
+    busy_ike_sas: VecDeque<IkeSpi>,
+    /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
     /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
     /// queue.
@@ -53,6 +56,13 @@ impl Loading {
     /// Notes that a worker has resumed all of its SAs.
     pub(crate) fn on_resumed(&mut self, now: Nanos, worker: u32) {
         if self.resuming.remove(&worker) && self.resuming.is_empty() {
+            self.slices = Slices::starting_at(now);
+        }
+    }
+
+    /// Makes the first slice due, if it still waits for the workers.
+    pub(crate) fn stop_waiting(&mut self, now: Nanos) {
+        if !std::mem::take(&mut self.resuming).is_empty() {
             self.slices = Slices::starting_at(now);
         }
     }
@@ -87,6 +97,14 @@ impl Loading {
     /// Marks an IKE SA as restored ahead of its turn. Returns whether it was still waiting.
     pub(crate) fn take_ike_sa(&mut self, ike: IkeSpi) -> bool {
         self.ike_sas.binary_search(&ike).is_ok() && self.loaded_ike_sas.insert(ike)
+    }
+
+    /// Moves an IKE SA to the front of the loading queue, because its peer has sent a packet.
+    pub(crate) fn hurry(&mut self, ike: IkeSpi) {
+        // An IKE SA that is already in use must not be set back to its record.
+        if self.ike_sas.binary_search(&ike).is_ok() {
+            self.busy_ike_sas.push_back(ike);
+        }
     }
 
     /// Returns when the next batch of SAs is due to be loaded after a failover, if any SAs remain.
@@ -133,6 +151,13 @@ impl Loading {
     /// Returns the next batch of IKE SAs to restore. No SA is returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
+        while slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
+            && let Some(spi) = self.busy_ike_sas.pop_front()
+        {
+            if self.loaded_ike_sas.insert(spi) {
+                slice.push(spi);
+            }
+        }
         while self.children.is_empty()
             && slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
             && let Some(spi) = self.ike_sas.pop_front()
@@ -166,6 +191,26 @@ mod tests {
         }
         all.sort();
         assert_eq!(all, (256..2_000).map(spi).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn ike_sas_of_busy_child_sas_are_loaded_before_idle_sas() {
+        let ike = |spis: std::ops::Range<u64>| spis.map(IkeSpi).collect::<VecDeque<_>>();
+        let mut loading = Loading {
+            children: (256..2_000).map(spi).collect(),
+            ike_sas: ike(1..500),
+            ..Loading::default()
+        };
+        [7, 7, 3, 900].into_iter().for_each(|spi| loading.hurry(IkeSpi(spi)));
+        assert_eq!(loading.next_ike_sas(), [IkeSpi(7), IkeSpi(3)]);
+        assert_eq!(loading.next_ike_sas(), []);
+        let mut rest = Vec::new();
+        while !loading.is_done() {
+            loading.next_children();
+            rest.extend(loading.next_ike_sas());
+            rest.last().into_iter().for_each(|restored| loading.hurry(*restored));
+        }
+        assert_eq!((rest.len(), loading.left()), (497, 0));
     }
 
     #[test]

@@ -53,17 +53,26 @@ impl Sas {
         self.loading.on_resumed(now, worker);
     }
 
-    /// Loads a Child SA and its IKE SA ahead of their turn, because a worker has reported a packet.
+    /// Begins the loading without waiting for the workers, because a tunnel needs a rekey now.
+    pub(crate) fn hasten_loading(&mut self, now: Nanos) {
+        self.loading.stop_waiting(now);
+    }
+
+    /// Reviews a Child SA ahead of its turn, because its worker has reported a packet. All SAs may
+    /// report at once, so its IKE SA waits for the next slice.
     pub(crate) fn load_now(
         &mut self,
         cx: &mut Context,
-        engine: &mut Ike,
         tables: &TablesKeeper,
         now: Nanos,
         spi: Spi,
     ) {
-        if let Some(ike) = cx.replica.state().child(spi).map(|child| child.ike) {
-            self.restore_now(cx, engine, tables, now, ike);
+        self.loading.list(cx.replica.state());
+        if self.loading.take(spi) {
+            self.load_children(cx, tables, now, &[spi]);
+        }
+        if let Some(child) = cx.replica.state().child(spi) {
+            self.loading.hurry(child.ike);
         }
     }
 

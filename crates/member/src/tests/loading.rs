@@ -139,13 +139,14 @@ fn message_restores_its_ike_sa_at_once() {
 }
 
 #[test]
-fn possible_replay_restores_its_ike_sa_at_once_for_the_rekey() {
+fn possible_replay_gets_its_ike_sa_into_a_slice_that_does_not_wait_for_the_workers() {
     let pair = logged_in();
     let mut owner = NewOwner::new(config(), disk(&pair));
 
     let spi = *pair.committed.children.keys().next().unwrap();
     let event = WorkerEvent::Ambiguous { spi, sequence: 1 };
     owner.member.handle(owner.now, Input::Worker { worker: spi.worker(1), event });
+    owner.member.handle_timeout(owner.now);
     assert_eq!(owner.restored(), recorded(&pair));
 }
 
