@@ -1,4 +1,4 @@
-//! A queue of results from ordinary threads to the real-time controller, which never waits for them.
+//! A queue of results from ordinary threads to the real-time controller, which takes them without waiting.
 //!
 //! A channel does not serve here. Its receiver spins on a message that is half written, and on a shared
 //! CPU the sender cannot finish while a real-time thread spins. Each user limits the number of results.

@@ -88,8 +88,8 @@ impl InvitationServer {
         let (sockets, arrivals) = bounded(admission::OPEN_MAX);
         let (to_controller, tasks) = mailbox();
         let shared = Arc::new(Shared::new(config, path, move |task| {
-            // This fails only while the daemon exits.
-            to_controller.send_within(admission::OPEN_MAX, task);
+            // An audit record must not be dropped. Each admitted connection has only a few tasks.
+            to_controller.send(task);
             wake();
         }));
         Builder::new().name("holdfast-joins".into()).spawn(move || dispatch(&shared, &arrivals))?;

@@ -11,6 +11,7 @@ use super::refusal::{Refusal, RefusalCounters};
 use super::set_socket_options;
 use crate::common::clock;
 use crate::common::fair_queue::FairQueue;
+use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::common::pki::pinned;
 use crate::common::{listening, log};
 use crossbeam::channel::Sender;
@@ -72,7 +73,7 @@ struct Shared {
     refusals: RefusalCounters,
     /// Incoming connections whose TLS handshake is complete, at most
     /// [`IncomingLimits::unidentified`].
-    authenticated: ArrayQueue<Incoming>,
+    authenticated: (MailboxSender<Incoming>, Mailbox<Incoming>),
     /// The eventfd with which the TLS handshake thread wakes the controller thread. The
     /// controller's poll is edge-triggered, so the eventfd's counter need not be read.
     wake: OwnedFd,
@@ -134,7 +135,7 @@ impl Handshakes {
     /// Returns the next incoming connection whose TLS handshake is complete. Its channel may
     /// already hold messages.
     pub(super) fn pop(&self) -> Option<Incoming> {
-        self.0.authenticated.pop()
+        self.0.authenticated.1.take()
     }
 }
 
@@ -199,7 +200,7 @@ impl Acceptor {
         let shared = Arc::new(Shared {
             listener,
             refusals: RefusalCounters::default(),
-            authenticated: ArrayQueue::new(limits.unidentified),
+            authenticated: mailbox(),
             wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             tls: ArrayQueue::new(1),
             members: ArrayQueue::new(1),
@@ -374,7 +375,8 @@ impl Acceptor {
         if self.poll.registry().deregister(incoming.channel.stream_mut()).is_err() {
             return;
         }
-        if let Err(Incoming { from, .. }) = self.shared.authenticated.push(incoming) {
+        let from = incoming.from;
+        if !self.shared.authenticated.0.send_within(self.limits.unidentified, incoming) {
             self.shared.refusals.report(self.kind, from, Refusal::TooManyUnauthenticated);
         }
         // This fails only when the counter of 64 bits is full.

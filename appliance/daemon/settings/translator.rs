@@ -11,10 +11,11 @@
 use super::outdated::{self, Kept, Surroundings};
 use super::{CertificateOrder, ProfileOrder, Review, RunningCheck, TokenPreview, token_change};
 use crate::common::audit::Caller;
+use crate::common::mailbox::{Mailbox, mailbox};
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
 use crate::daemon::api::audit::Changes;
 use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
@@ -172,7 +173,7 @@ pub struct SecretRedactor {
     /// yet.
     is_busy: bool,
     jobs: Sender<Queued>,
-    results: Receiver<(u64, Translated)>,
+    results: Mailbox<(u64, Translated)>,
 }
 
 impl SecretRedactor {
@@ -183,12 +184,12 @@ impl SecretRedactor {
         getrandom::fill(&mut own).map_err(io::Error::other)?;
         let own = SecretBytes::new(own);
         let (jobs, received) = bounded(1);
-        let (report, results) = bounded(1);
+        let (report, results) = mailbox();
         let work = move || {
             for (request_id, job, cluster, level) in received {
                 let keys = DigestKeys { cluster, own: own.clone(), legacy_seed, level };
                 let (result, size) = translate(job, &keys);
-                if report.send((request_id, result)).is_err() {
+                if !report.send((request_id, result)) {
                     return;
                 }
                 wake();
@@ -238,7 +239,7 @@ impl SecretRedactor {
     /// configuration, with the ID of the operator's request that it answers.
     #[must_use]
     pub fn poll(&mut self) -> Option<(u64, Translated)> {
-        let result = self.results.try_recv().ok()?;
+        let result = self.results.take()?;
         self.start_next();
         Some(result)
     }

@@ -8,17 +8,18 @@ use holdfast_datapath::{IkeSpis, WorkerCommand};
 use holdfast_netdev::{OwnSpi, OwnSpis};
 use holdfast_packet::Side;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Debug)]
 struct Shared {
     filter: Arc<OwnSpis>,
-    newest: ArrayQueue<IkeSpis>,
+    /// A lock-free queue would make the controller spin if it preempted the thread at work there.
+    newest: Mutex<Option<IkeSpis>>,
     /// The first failure since the thread's last round.
     failure: ArrayQueue<io::Error>,
 }
 
-/// The controller's end, which never blocks.
+/// The controller's end, which never waits for the filter's thread to enter SPIs.
 #[derive(Debug)]
 pub(super) struct SpiSource {
     shared: Arc<Shared>,
@@ -28,7 +29,7 @@ pub(super) struct SpiSource {
 impl SpiSource {
     pub(super) fn new(filter: Arc<OwnSpis>) -> (Self, SpiFollower) {
         let shared =
-            Arc::new(Shared { filter, newest: ArrayQueue::new(1), failure: ArrayQueue::new(1) });
+            Arc::new(Shared { filter, newest: Mutex::default(), failure: ArrayQueue::new(1) });
         let follower = SpiFollower { shared: Arc::clone(&shared), entered: IkeSpis::default() };
         (Self { shared, offered: IkeSpis::default() }, follower)
     }
@@ -53,7 +54,7 @@ impl SpiSource {
             return false;
         }
         self.offered = spis.clone();
-        self.shared.newest.force_push(spis.clone()).is_none()
+        self.shared.swap_newest(Some(spis.clone())).is_none()
     }
 }
 
@@ -66,7 +67,7 @@ pub(super) struct SpiFollower {
 
 impl SpiFollower {
     pub(super) fn catch_up(&mut self) {
-        let Some(newest) = self.shared.newest.pop() else { return };
+        let Some(newest) = self.shared.swap_newest(None) else { return };
         let added = newest.without(&self.entered).map(|spi| (spi, true));
         let removed = self.entered.without(&newest).map(|spi| (spi, false));
         for (spi, exists) in added.chain(removed) {
@@ -81,6 +82,10 @@ impl SpiFollower {
 }
 
 impl Shared {
+    fn swap_newest(&self, spis: Option<IkeSpis>) -> Option<IkeSpis> {
+        std::mem::replace(&mut self.newest.lock().unwrap_or_else(PoisonError::into_inner), spis)
+    }
+
     fn report(&self, outcome: io::Result<()>) {
         if let Err(error) = outcome {
             let _already_reported = self.failure.push(error);
