@@ -131,6 +131,9 @@ pub const ADOPT_PAUSE_MS: u64 = 20;
 /// (puts on hold) or expires in one batch. Each needs its own Raft log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 
+/// The pause after such a batch.
+pub const HOLD_PAUSE_MS: u64 = 5;
+
 /// The time for which a replicated SA record is kept if a new owner could neither take over nor
 /// re-establish its SA. It is long enough for an operator to see the record, and no longer than
 /// Child SAs should run without an IKE SA to rekey them.

@@ -221,7 +221,7 @@ impl Sas {
         }
         if left < limits::HOLDS_PER_ROUND {
             cx.budget.spend(limits::HOLDS_PER_ROUND - left);
-            self.adoption.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
+            self.adoption.next = now.plus_ms(limits::HOLD_PAUSE_MS);
         }
         if self.adoption.batch.is_some() || now < cx.propose_retry {
             return;
