@@ -17,7 +17,8 @@ pub(crate) fn mailbox<T>() -> (MailboxSender<T>, Mailbox<T>) {
 pub(crate) struct Mailbox<T>(Arc<Mutex<VecDeque<T>>>);
 
 impl<T> Mailbox<T> {
-    /// Takes the oldest item. Returns `None` while a sender is at work, which then wakes the controller.
+    /// Takes the oldest item. Returns `None` while a sender is at work, so either the sender wakes the
+    /// controller afterwards, or the controller polls again.
     pub(crate) fn take(&self) -> Option<T> {
         self.0.try_lock().ok()?.pop_front()
     }

@@ -259,7 +259,7 @@ fn marks(
     findings.add(case, "longest wait", fed.longest_wait_ms, "ms");
     findings.add(case, "least time left on the lease", fed.lease_left_ms, "ms");
     findings.add(case, "link to both followers", link_mbps, "Mbit/s");
-    findings.add(case, "bytes for each mark and follower", mark_bytes, "octets");
+    findings.add(case, "bytes for each mark and follower", mark_bytes, "bytes");
     findings.add(case, "mean wait of a light load 1 s later", light.wait_ms, "ms");
 
     for (when, status) in [("under load", under_load), ("1 s later", recovered)] {

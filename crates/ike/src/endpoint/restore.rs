@@ -95,7 +95,7 @@ impl Ike {
     /// be [restored](Self::restore) before that rekey ends, because it may inherit the Child SAs.
     #[must_use]
     pub fn rival_of(&self, spi: IkeSpi) -> Option<IkeSpi> {
-        match &self.sas.by_spi.get(&spi)?.outstanding.as_ref()?.pending {
+        match self.sas.by_spi.get(&spi)?.pending()? {
             Pending::RekeyIke(ours) => ours.collision.as_ref().map(|peers| peers.made),
             _ => None,
         }

@@ -73,8 +73,8 @@ pub const LOAD_CHILDREN_SMALL: usize = 1;
 /// previous batch's duration, but a descheduled controller should not lose that time again.
 pub const LOAD_PAUSE_MS_MAX: u64 = 5;
 
-/// The number of SA records for which the loading waits one millisecond for the workers, at most. That
-/// is a small part of the time that the loading takes, so logins do not notice it.
+/// The number of SA records for which the loading waits one millisecond for the workers, at most. Logins
+/// wait for the loading, so the wait must stay in proportion to it.
 pub const LOAD_RECORDS_PER_WAIT_MS: usize = 256;
 
 /// The longest such wait.
@@ -124,7 +124,7 @@ pub const ADOPTED_PER_BATCH: usize = 1_024;
 
 /// The shortest pause between log entries that transfer SA records to a new owner, which leaves
 /// most of the time to IKE exchanges, sequence number reservations and heartbeats. Transferring
-/// 100,000 Child SAs and as many IKE SAs takes four seconds.
+/// 100,000 Child SAs and as many IKE SAs takes at least four seconds.
 pub const ADOPT_PAUSE_MS: u64 = 20;
 
 /// The maximum number of replicated SA records that the owner (active node) marks as inactive
