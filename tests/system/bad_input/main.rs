@@ -28,6 +28,7 @@ use holdfast_testbed::wait::{sleep_for, wait_until};
 use scapy::Scapy;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
@@ -351,8 +352,9 @@ impl Fixture {
         listener.expect("a thread")
     }
 
-    /// Truncates the last write in a cluster member's log, as a power failure would, and checks
-    /// that the member recovers.
+    /// Leaves an incomplete write at the end of a cluster member's log, as a power failure would,
+    /// and checks that the member recovers. Cutting off synced bytes instead could hit a checkpoint,
+    /// without which the member rightly refuses to start.
     fn torn_tail_of(&mut self, member: u8) {
         let dir = self.setup.testbed.dir(&format!("m{member}")).join("data");
         let segments = fs::read_dir(&dir).expect("a data directory").map(|entry| {
@@ -361,9 +363,8 @@ impl Fixture {
             is_log.then_some(path)
         });
         let newest: PathBuf = segments.flatten().max().expect("a segment of the log");
-        let file = fs::File::options().write(true).open(&newest).expect("the segment");
-        let length = file.metadata().expect("its length").len();
-        file.set_len(length - 3).expect("the member is partitioned");
+        let mut file = fs::File::options().append(true).open(&newest).expect("the segment");
+        file.write_all(&random_bytes(&mut self.random, 40)).expect("the segment is writable");
         drop(file);
         self.setup.cluster.start(&self.setup.testbed, member).expect("the member starts");
         let back = self.setup.cluster.wait_until_ready(TIMEOUT);
