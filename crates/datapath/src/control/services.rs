@@ -230,10 +230,12 @@ impl Tables {
         self.targets.inherited.as_ref()?.listed(flow)
     }
 
-    /// Returns the backend of an existing TCP connection that is not in the flow table, if its NAT
-    /// mapping or the previous owner names one.
+    /// Returns the backend of a flow that is not in the flow table, if its NAT mapping or the
+    /// previous owner names one. That includes a TCP handshake, whose answer may be on its way.
     pub(crate) fn recorded_backend(&self, flow: &Flow) -> Option<u64> {
-        let mapped = if self.versions.delivers_by_nat { self.mapped_backend(flow) } else { None };
+        let is_tcp = flow.protocol() == holdfast_packet::ipv4::PROTOCOL_TCP;
+        let may_be_mapped = is_tcp && self.versions.delivers_by_nat;
+        let mapped = if may_be_mapped { self.mapped_backend(flow) } else { None };
         mapped.or_else(|| self.listed_backend(flow))
     }
 
@@ -243,9 +245,7 @@ impl Tables {
     #[inline]
     pub(crate) fn choose(&self, known: Option<u64>, arrival: &Arrival) -> Option<Chosen<'_>> {
         let flow = &arrival.flow;
-        let certain = known.or_else(|| {
-            if arrival.opens { self.listed_backend(flow) } else { self.recorded_backend(flow) }
-        });
+        let certain = known.or_else(|| self.recorded_backend(flow));
         let had = certain.or_else(|| self.targets.inherited.as_ref()?.hashed(arrival, self));
         // A new connection must not follow an earlier flow with its ports into another service, or
         // to a backend that accepts no new flows.

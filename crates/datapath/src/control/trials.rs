@@ -71,6 +71,10 @@ impl Tables {
         if states.iter().all(|it| it.trial.is_none()) || self.service_of(flow).is_none() {
             return None;
         }
+        // The SYN repeats one that the previous owner has delivered.
+        if self.recorded_backend(flow).is_some() {
+            return None;
+        }
 
         let definition = self.services.map.definitions().get(service)?;
         let targets = definition.backends.iter().map(|(_, target)| *target);

@@ -4,10 +4,12 @@ use super::bench::*;
 use super::services::{configure, service};
 use super::source_nat::*;
 use crate::{
-    DropReason, MappedPort, ServiceDefinition, TargetDelivery, WorkerCommand, WorkerEvent,
+    DropReason, MappedPort, ServiceDefinition, TargetDelivery, Trial, TrialPermit, WorkerCommand,
+    WorkerEvent,
 };
 use holdfast_packet::tcp::{FLAG_ACK, FLAG_RST, FLAG_SYN};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 const SERVICE: End = (COMMON, 80);
 
@@ -160,4 +162,39 @@ fn handshake_with_nat_delivery_is_sampled_under_the_services_port() {
     let seen = bench.map(tcp(ALICE, SERVICE, FLAG_SYN));
     bench.download(&[tcp(target, seen, FLAG_SYN | FLAG_ACK)]);
     assert_eq!(bench.handshakes(), [(80, 1, Some(crate::HandshakeAnswer::Accepted))]);
+}
+
+#[test]
+fn repeated_syn_stays_with_its_target_after_a_failover_whatever_the_weights_and_trials() {
+    // One of the two targets is not the one that hashing chooses.
+    for (first, other_is_on_trial) in [(1, false), (2, false), (1, true), (2, true)] {
+        let open: &[u64] = if other_is_on_trial { &[first] } else { &[1, 2] };
+        let [mut owner, mut successor] = [&[first], open].map(|open| {
+            let mut bench = Bench::with_source_nat();
+            configure(&mut bench, vec![service(80, &[1, 2])], &[]);
+            let services = Arc::make_mut(&mut bench.tables.services.backends);
+            for (state, target) in Arc::make_mut(&mut services[0]).iter_mut().zip([1, 2]) {
+                state.weight = u32::from(open.contains(&target));
+            }
+            deliver_by_nat(&mut bench);
+            bench
+        });
+
+        let permit = TrialPermit::default();
+        permit.renew();
+        let services = Arc::make_mut(&mut successor.tables.services.backends);
+        for state in Arc::make_mut(&mut services[0]).iter_mut().filter(|it| it.weight == 0) {
+            state.trial = Some(Trial { weight: 1, permit: permit.clone() });
+        }
+        successor.publish();
+
+        let (seen, target) =
+            (owner.map(tcp(ALICE, SERVICE, FLAG_SYN)), (target_address(first), 80));
+        replicate(&owner.tables.nat, &successor.tables.nat);
+        for flags in [FLAG_SYN, FLAG_ACK] {
+            let sent = successor.upload(&[tcp(ALICE, SERVICE, flags)]);
+            assert_eq!(sent, only(&tcp(seen, target, flags)));
+        }
+        assert!(permit.is_unused());
+    }
 }
