@@ -568,6 +568,7 @@ impl<'a> RecordReader<'a> {
         let mut sa = self.sa_before_request(local_spi)?;
         sa.outstanding = self.outstanding()?.map(Box::new);
         resume_tasks(&mut sa);
+        resume_rekeys(&mut sa, self.now);
         Ok(sa)
     }
 
@@ -814,5 +815,24 @@ fn resume_tasks(sa: &mut IkeSa) {
     };
     if wants_close && !closing_ike {
         sa.tasks.insert(Task::CloseIke);
+    }
+}
+
+/// Makes the rekeys due again that were waiting behind another request. Their timers had fired, and
+/// the queue is not recorded, so the SAs would otherwise expire.
+fn resume_rekeys(sa: &mut IkeSa, now: Nanos) {
+    if sa.phase != Phase::Established {
+        return;
+    }
+    if sa.lifetime.expires_without_rekey() && !sa.rekeying_ike() {
+        sa.lifetime.schedule_rekey(now);
+    }
+
+    let under_way = sa.pending().and_then(Pending::child_request).map(|asked| asked.old);
+    for (spi, child) in &mut sa.children {
+        let is_in_use = child.phase == ChildPhase::Installed && under_way != Some(*spi);
+        if is_in_use && child.expire_at.is_some() {
+            child.rekey_at.get_or_insert(now);
+        }
     }
 }

@@ -46,6 +46,10 @@ impl Lifetime {
         self.rekey_at.is_some()
     }
 
+    pub(crate) const fn expires_without_rekey(&self) -> bool {
+        self.expire_at.is_some() && self.rekey_at.is_none()
+    }
+
     /// Makes the IKE SA expire now, even if its lifetime was unlimited.
     pub(super) const fn expire(&mut self, now: Nanos) {
         self.expire_at = Some(now);

@@ -258,6 +258,31 @@ fn sas_of_a_sleeping_device_do_not_expire_while_their_rekey_waits_behind_a_check
 }
 
 #[test]
+fn rekey_that_waits_behind_a_check_of_a_sleeping_device_survives_a_failover() {
+    for of_ike in [false, true] {
+        let mut tunnel = Tunnel::phone();
+        let pair = &mut tunnel.pair;
+        let before = (the_ike_sa(pair), the_child(pair));
+        pair.gateway.set_record_format(RecordFormat::Liveness);
+        let connection = &mut pair.gateway.settings.config.connections[0];
+        *if of_ike { &mut connection.ike_lifetime_s } else { &mut connection.child_lifetime_s } =
+            10;
+        pair.gateway.follow_connection(pair.now, before.0, &[]);
+        pair.network.loss_percent = 100;
+        pair.gateway.check_liveness(pair.now, before.0).unwrap();
+
+        // The record is written again when the tunnel counts as down, which is after the rekey is due.
+        assert_eq!((tunnel.run(30, false), tunnel.is_down()), (None, true));
+        tunnel.pair.take_over();
+        assert_eq!(tunnel.run(3_000, false), None, "{of_ike}");
+
+        assert!(tunnel.rebind().is_some());
+        assert_eq!(tunnel.run(5, true), None);
+        assert_ne!((the_ike_sa(&tunnel.pair), the_child(&tunnel.pair)), before, "{of_ike}");
+    }
+}
+
+#[test]
 fn device_that_sleeps_through_a_reboot_is_rekeyed_as_soon_as_it_sends_from_its_old_address() {
     for asleep_s in [100, 620, 640, 660] {
         // A worker reports only the first possible replay. Later ones show in its counters.
