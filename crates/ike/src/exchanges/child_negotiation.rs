@@ -281,13 +281,34 @@ impl IkeSa {
         suite: ChildSuite,
         replaces: Option<Spi>,
     ) {
+        let spi = parameters.inbound_spi;
+        self.add_child(cx, connection, parameters, suite, replaces);
+        self.record_child(cx.out, spi, replaces);
+    }
+
+    /// Adds a Child SA that was just [added](Self::add_child) to the changes to commit. Our traffic
+    /// stays on `predecessor` for as long as that exists and the peer has not used the new SA.
+    pub(crate) fn record_child(&self, out: &mut Outbox, spi: Spi, predecessor: Option<Spi>) {
+        if let Some(child) = self.children.get(&spi) {
+            out.step.installed.push((self.local_spi, child.parameters.clone(), predecessor));
+        }
+    }
+
+    /// Adds a Child SA to its IKE SA only.
+    pub(crate) fn add_child(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        connection: &Connection,
+        parameters: ChildSaParameters,
+        suite: ChildSuite,
+        replaces: Option<Spi>,
+    ) {
         // An exchange that was under way must not give a peer that was cut off a new Child SA.
         if self.is_cut_off() {
             return;
         }
         let (rekey_at, expire_at) = lifetime(cx.random, cx.now, connection.child_lifetime_s);
         let spi = parameters.inbound_spi;
-        cx.out.step.installed.push((self.local_spi, parameters.clone(), replaces));
         cx.sas.child_owners.insert(spi, self.local_spi);
         cx.sas.add_claims(spi, connection, &parameters.selectors);
         let child = Child::new(parameters, suite.group, suite.additional);

@@ -202,22 +202,9 @@ impl IkeSa {
             Ok((connection, (parameters, lowest))) => {
                 let replaces_one = self.children.contains_key(&old);
                 cx.out.counters.child_rekeys += u64::from(replaces_one);
-                self.install_child(cx, connection, parameters, asked.suite, None);
-                let competing = asked.collision.as_ref();
-                if self.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
-                    self.remove_child(cx.out, cx.sas, old);
-                } else if is_closing(self, old) {
-                    let replacements = [Some(inbound), competing.map(|peers| peers.made)];
-                    close_with_replacements(self, old, replacements);
-                } else if let Some(peers) = competing.filter(|peers| lowest < peers.lowest) {
-                    yield_to_peer_rekey(cx.now, self, old, peers.made);
-                    let is_made = self.children.contains_key(&peers.made);
-                    self.discard_new_child(cx.out, inbound, if is_made { peers.made } else { old });
-                } else if self.judge_replacement(cx, old, inbound) {
-                    self.discard_new_child(cx.out, inbound, old);
-                } else {
-                    close(self, old);
-                }
+                self.add_child(cx, connection, parameters, asked.suite, None);
+                let kept = self.close_redundant_children(cx, &asked, &lowest);
+                self.record_child(cx.out, inbound, kept);
                 self.child_opened(cx, inbound);
             }
             Err(malformed) => {
@@ -236,15 +223,33 @@ impl IkeSa {
         }
     }
 
-    /// Starts deleting the Child SA `new`, which was just installed, and leaves the traffic on `kept`.
-    /// The peer drops what arrives on `new` after our Delete.
-    fn discard_new_child(&mut self, out: &mut Outbox, new: Spi, kept: Spi) {
-        for (_, parameters, replaces) in &mut out.step.installed {
-            if parameters.inbound_spi == new {
-                *replaces = Some(kept);
-            }
+    /// Starts deleting the Child SAs that our successful rekey leaves over. If that is the new SA,
+    /// returns the one that keeps the traffic, because the peer drops what arrives after our Delete.
+    fn close_redundant_children(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        asked: &ChildRekey,
+        lowest_nonce: &[u8],
+    ) -> Option<Spi> {
+        let (old, new, competing) = (asked.old, asked.inbound, asked.collision.as_ref());
+        if self.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
+            self.remove_child(cx.out, cx.sas, old);
+            return None;
         }
-        close(self, new);
+        if is_closing(self, old) {
+            close_with_replacements(self, old, [Some(new), competing.map(|peers| peers.made)]);
+            return None;
+        }
+
+        let kept = match competing.filter(|peers| *lowest_nonce < *peers.lowest) {
+            Some(peers) => {
+                yield_to_peer_rekey(cx.now, self, old, peers.made);
+                Some(if self.children.contains_key(&peers.made) { peers.made } else { old })
+            }
+            None => self.judge_replacement(cx, old, new).then_some(old),
+        };
+        close(self, if kept.is_some() { new } else { old });
+        kept
     }
 
     /// Handles the peer's refusal of a Child SA rekey or of a new Child SA. Without an `error`, the
