@@ -368,7 +368,7 @@ impl Member {
             }
             Outcome::Parsed(parsed) => {
                 self.crls.on_parsed(&mut self.cx, parsed);
-                self.settings.begin_sweep();
+                self.settings.on_new_crls(now);
             }
         }
     }

@@ -296,6 +296,13 @@ impl Member {
         self.sas.are_loaded() && self.exchanges.ike_runs()
     }
 
+    /// Returns whether any search that can end sessions is waiting until IKE is complete.
+    pub(crate) fn has_waiting_withdrawal(&self, now: Nanos) -> bool {
+        self.settings.has_recent_change(now)
+            || self.disconnects.due().is_some()
+            || self.operations.sa_changes_due().is_some()
+    }
+
     /// Returns whether IKE knows all SAs and revocations, as it must to judge a new peer.
     pub(crate) fn takes_logins(&self) -> bool {
         self.ike_is_complete() && !self.crls.holds_logins(&self.cx)

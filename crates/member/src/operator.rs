@@ -210,8 +210,7 @@ impl Member {
                 return Ok(());
             }
             RequestKind::ChangeSas(request) => {
-                let is_ready =
-                    self.cx.is_active_owner(now) && self.ike_serves() && self.ike_is_complete();
+                let is_ready = self.cx.is_active_owner(now) && self.ike_serves();
                 return self.operations.change_sas(&self.cx, now, id, request, is_ready);
             }
             RequestKind::FlowList(request) => return operations.list_flows(cx, now, id, &request),

@@ -256,8 +256,8 @@ impl Operations {
         self.sa_changes.iter().map(|request| request.due).min()
     }
 
-    /// Starts closing or rekeying SAs. `is_ready` says whether the owner holds its lease, and IKE
-    /// serves all SAs.
+    /// Starts closing or rekeying SAs. `is_ready` says whether the owner holds its lease, and is
+    /// not in a switchover.
     pub(super) fn change_sas(
         &mut self,
         cx: &Context,

@@ -5,7 +5,8 @@
 //! its first packet, and its IKE SA is then restored ahead of the others.
 //!
 //! An IKE SA is restored at once if a message names it, or if its user is withdrawn. Logins are
-//! dropped until all SAs are restored, and peers retransmit them.
+//! dropped until all SAs are restored, and peers retransmit them. Any other withdrawal has to look at
+//! every IKE SA, so it shortens the pauses between the slices.
 //!
 //! The slices begin when the workers have resumed all SAs, which they do after any backlog. Where the
 //! controller shares a core with a worker, it would otherwise delay the first packets. A possible
@@ -37,12 +38,17 @@ pub(crate) struct Loading {
     loaded_ike_sas: BTreeSet<IkeSpi>,
     /// The workers that are still resuming their SAs, for which the first slice waits.
     resuming: BTreeSet<u32>,
+    /// Whether a withdrawal waits for the end of the loading.
+    is_awaited: bool,
     slices: Slices,
 }
 
 /// The pause between batches of SAs that are loaded after a failover. It leaves two thirds of the
 /// control thread's time for messages, and for the workers where they share its core.
 const PAUSE: Pause = Pause { times: 2, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
+
+/// The same pause while a withdrawal waits, which leaves at most half of that time.
+const URGENT_PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: 1 };
 
 impl Loading {
     /// Schedules all replicated SAs, of which there are `unlisted`, for an owner with these `workers`.
@@ -65,6 +71,16 @@ impl Loading {
         if !std::mem::take(&mut self.resuming).is_empty() {
             self.slices = Slices::starting_at(now);
         }
+    }
+
+    /// Speeds up the rest of the loading, because a withdrawal waits for it.
+    pub(crate) fn note_waiting_withdrawal(&mut self, now: Nanos) {
+        self.is_awaited = true;
+        self.stop_waiting(now);
+    }
+
+    const fn pause(&self) -> Pause {
+        if self.is_awaited { URGENT_PAUSE } else { PAUSE }
     }
 
     /// Fills the queues at their first use, so that the takeover does not wait for it. No SA is created
@@ -114,12 +130,12 @@ impl Loading {
 
     /// Times the last batch, and returns whether the next one is due.
     pub(crate) fn wants_slice(&mut self, now: Nanos) -> bool {
-        self.slices.has_rested(now, PAUSE) && !self.is_done()
+        self.slices.has_rested(now, self.pause()) && !self.is_done()
     }
 
     /// Returns whether to load the next batch of SAs after a failover now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
-        let begins = self.slices.begin(now, PAUSE, !self.is_done());
+        let begins = self.slices.begin(now, self.pause(), !self.is_done());
         if begins {
             self.resuming.clear();
         }

@@ -58,6 +58,11 @@ impl Sas {
         self.loading.stop_waiting(now);
     }
 
+    /// Speeds up the rest of the loading, because a withdrawal waits for it.
+    pub(crate) fn note_waiting_withdrawal(&mut self, now: Nanos) {
+        self.loading.note_waiting_withdrawal(now);
+    }
+
     /// Reviews a Child SA ahead of its turn, because its worker has reported a packet. All SAs may
     /// report at once, so its IKE SA waits for the next slice.
     pub(crate) fn load_now(

@@ -235,7 +235,12 @@ fn loading(tasks: &mut impl Tasks) {
     tasks.watch(
         Owner,
         |m| m.sas.loading_due(),
-        |m, now| m.sas.load(&mut m.cx, &mut m.ike, &m.tables, now),
+        |m, now| {
+            if !m.sas.are_loaded() && m.has_waiting_withdrawal(now) {
+                m.sas.note_waiting_withdrawal(now);
+            }
+            m.sas.load(&mut m.cx, &mut m.ike, &m.tables, now);
+        },
     );
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Sweep {
     /// the active configuration seems to forbid. They are checked again.
     suspects: BTreeSet<IkeSpi>,
     adaptations: Adaptations,
+    /// The time of the latest new configuration or CRL.
+    changed_at: Option<Nanos>,
     /// The time of the next batch of the search for forbidden SAs; `None` while there is no work.
     due: Option<Nanos>,
 }
@@ -177,6 +179,17 @@ impl Keeper {
         }
     }
 
+    /// Starts a search for SAs whose certificates a new CRL revokes.
+    pub(crate) fn on_new_crls(&mut self, now: Nanos) {
+        self.begin_sweep();
+        self.sweep.changed_at = Some(now);
+    }
+
+    /// Returns whether a change is so recent that no owner may have finished the search for its SAs.
+    pub(crate) fn has_recent_change(&self, now: Nanos) -> bool {
+        self.sweep.changed_at.is_some_and(|at| now.ms_since(at) < limits::SWEEP_UNFINISHED_MS)
+    }
+
     /// Forgets an IKE SA whose record was removed.
     pub(crate) fn forget_ike_sa(&mut self, spi: IkeSpi) {
         self.sweep.to_close.remove(&spi);
@@ -305,6 +318,7 @@ impl Member {
 
         // The file with which a member starts says nothing about the SAs of a running cluster.
         if self.settings.used > 0 || replaces_files {
+            self.settings.sweep.changed_at = Some(now);
             let previous = std::mem::take(&mut parts.previous_terms);
             self.settings.sweep.adaptations.note_revision(
                 &mut self.cx.out,

@@ -1,7 +1,9 @@
 //! What a new owner does for one peer while thousands of other SAs are still loading.
 
 use super::*;
+use crate::OperatorRequest;
 use crate::testing::{disk_after, new_sas};
+use holdfast_api::{ChangeSas, SaChange};
 use holdfast_cluster::{
     ChangeMetadata, Command, Setting, SettingEdit, SettingsCommand, State, StateChange,
     UnknownFields,
@@ -180,6 +182,26 @@ fn withdrawn_user_loses_the_tunnel_before_the_other_sas_are_loaded() {
     let spi = *pair.committed.children.keys().next().unwrap();
     while owner.member.state().child(spi).is_some() {
         assert!(!owner.member.ike_is_complete());
+        owner.step();
+    }
+}
+
+#[test]
+fn command_to_close_an_sa_is_accepted_during_the_loading_and_speeds_it_up() {
+    let pair = logged_in();
+    let mut undisturbed = NewOwner::new(config(), disk(&pair));
+    while !undisturbed.member.ike_is_complete() {
+        undisturbed.step();
+    }
+
+    let mut owner = NewOwner::new(config(), disk(&pair));
+    let selection = ChangeSas { peer: "alice".to_owned(), ..ChangeSas::default() };
+    let request = OperatorRequest::change_sas(SaChange::Close, selection);
+    owner.member.handle(owner.now, Input::Operator { id: 1, request });
+
+    let spi = *pair.committed.children.keys().next().unwrap();
+    while owner.member.state().child(spi).is_some() {
+        assert!(owner.now < undisturbed.now);
         owner.step();
     }
 }
