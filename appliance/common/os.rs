@@ -448,8 +448,24 @@ pub fn disable_malloc_fastbins() {
 /// # Errors
 /// Usually fails because the process lacks `CAP_SYS_NICE` or its priority limit is too low.
 pub fn set_realtime_priority(priority: i32) -> io::Result<()> {
+    set_scheduler(libc::SCHED_FIFO, priority)
+}
+
+/// Does `work` at a real-time priority, if the process may use it, on a thread that has none.
+pub(crate) fn at_realtime_priority<T>(priority: i32, work: impl FnOnce() -> T) -> T {
+    let is_raised = set_realtime_priority(priority).is_ok();
+    let outcome = work();
+
+    if is_raised {
+        // A thread may always lower its own priority.
+        let _lowered = set_scheduler(libc::SCHED_OTHER, 0);
+    }
+    outcome
+}
+
+fn set_scheduler(policy: i32, priority: i32) -> io::Result<()> {
     let parameter = libc::sched_param { sched_priority: priority };
-    let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
+    let policy = policy | libc::SCHED_RESET_ON_FORK;
     // SAFETY: 0 names the calling thread and `parameter` is alive during the call.
     let outcome = unsafe { libc::sched_setscheduler(0, policy, &raw const parameter) };
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -489,5 +505,14 @@ mod tests {
             std::thread::spawn(policy).join().unwrap()
         };
         assert_eq!(std::thread::spawn(controller).join().unwrap(), libc::SCHED_OTHER);
+    }
+
+    #[test]
+    fn raised_priority_ends_with_the_work() {
+        let raised = std::thread::spawn(|| super::set_realtime_priority(1).map(|()| policy()));
+        let expected = raised.join().unwrap().unwrap_or(libc::SCHED_OTHER);
+
+        assert_eq!(super::at_realtime_priority(1, policy), expected);
+        assert_eq!(policy(), libc::SCHED_OTHER);
     }
 }

@@ -18,7 +18,7 @@
 
 use super::files::{DataDir, DiskSpace, Files};
 use crate::common::log;
-use crate::common::os::set_realtime_priority;
+use crate::common::os::{at_realtime_priority, set_realtime_priority};
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, select, tick, unbounded};
 use holdfast_datapath::{RingReceiver, RingSender, ring};
 use holdfast_member::Discarded;
@@ -258,11 +258,13 @@ fn start_encoder(
     let (done, encoded) = unbounded();
     let store =
         move |task: &SnapshotTask| Encoded { index: task.index(), outcome: store(&dir, task) };
+    // The storage thread would spin on a result whose sending it has preempted.
+    let send = move |encoded| at_realtime_priority(REAL_TIME_PRIORITY, || done.send(encoded));
     Builder::new().name("holdfast-encode".into()).spawn(move || {
         for task in to_encode {
             match task {
                 Task::Discard(discarded) => drop(discarded),
-                Task::Store(task) if done.send(store(&task)).is_err() => return,
+                Task::Store(task) if send(store(&task)).is_err() => return,
                 Task::Store(_) => {}
             }
         }
