@@ -22,6 +22,8 @@ pub struct Attachment {
     /// The default IPv4 router.
     pub router: Option<Ipv4Addr>,
     /// The stable IPv6 addresses with their prefix lengths, the most suitable for a server first.
+    /// Global addresses precede unique local ones, and then static addresses precede dynamic ones.
+    /// Temporary (privacy) addresses are left out.
     pub addresses_v6: Vec<(Ipv6Addr, u8)>,
     /// The default IPv6 router.
     pub router_v6: Option<Ipv6Addr>,

@@ -5,6 +5,8 @@
 //! `rx-udp-gro-forwarding` would merge all other UDP traffic too. Therefore, a BPF program answers the
 //! search with a socket on another port. That socket is never read, because tc ingress takes the frames
 //! from the kernel.
+//!
+//! Before Linux 6.9, merging can lose or repeat a congestion mark (ECN).
 
 use crate::filter::Filter;
 use crate::netlink::Link;

@@ -215,7 +215,8 @@ impl Crl {
     }
 
     /// Returns whether this CRL would list `certificate`, which is from the same CA, if it were
-    /// revoked.
+    /// revoked. A partitioned CRL covers the certificates that name one of its distribution points,
+    /// and those that name no distribution point at all.
     pub(crate) fn covers(&self, certificate: &Certificate) -> bool {
         let Scope { points, only_peers, only_cas } = &self.scope;
         let is_other_kind = if certificate.is_ca { *only_peers } else { *only_cas };

@@ -10,6 +10,7 @@
 //!
 //! An upgrade or a change can leave a site with several holders. The owner then retires the ports
 //! of a holder without mappings, whose sessions join another holder of the site.
+//! Tunnels that a change separates keep sharing their holder until their next login.
 
 use super::{Session, Sessions};
 use crate::digest::sha256_words;

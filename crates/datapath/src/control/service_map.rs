@@ -188,6 +188,7 @@ impl ServiceMap {
                 };
                 services.add(service, definition);
                 if !default_addresses.contains(address) {
+                    // The first service with the address gets the pings that match no service.
                     services.ping.get_or_insert(service);
                 }
             }

@@ -239,7 +239,8 @@ impl Responder {
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or_else(|| half_open.refusal_without_offers(cx.settings))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
-        // lets us ignore it.
+        // lets us ignore it. It counts only if every connection that the client can reach uses
+        // EAP-TLS, and the client requests no certificate (strongSwan: `send_certreq = no`).
         let is_eap_only = is_tls_only
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;

@@ -352,8 +352,9 @@ impl IkeConfig {
         let reached = reached.map(Identity::from);
         let known: Vec<&Identity> = asked.iter().chain(&reached).chain(usual).collect();
         // Prefer a certificate for the requested identity, then one that is currently valid, then
-        // RSA for legacy peers, some of which support nothing else. The first certificate wins a
-        // tie.
+        // RSA for legacy peers, some of which support nothing else. Next come a certificate for
+        // `reached`, the order of `local_id`, and RSA for remote access. The first certificate wins
+        // a tie.
         let rank = |credential: &&Arc<Credential>| {
             let name = known.iter().position(|name| name.is_in_certificate(credential));
             let is_asked_for =

@@ -44,7 +44,8 @@ const SUMMARY_LENGTH: u8 = 8;
 /// The peers to which the machine sends through their tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peers {
-    /// The IPv4 networks that lie wholly behind tunnels.
+    /// The IPv4 networks that lie wholly behind tunnels. The daemon leaves out a `remote_ts` that
+    /// is wider than a /8 or contains the machine, because it also covers other hosts.
     pub networks: BTreeSet<Network>,
     /// The IPv4 networks that peers announce. They count as `networks`, unless the machine has a
     /// route around them that is at least as specific as the peer's configured network.

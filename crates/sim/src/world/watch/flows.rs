@@ -31,7 +31,8 @@ pub(crate) const FIRST_LIST_MS: u64 = 2_000 + LEARN_MS;
 /// weights to choose targets for flows that it has not seen, less an allowance for clock drift.
 const TRUSTED_MS: u64 = 990;
 
-/// A reason why an established flow may move to another target. `docs/services.md` names each.
+/// A reason why an established flow may move to another target. `docs/services.md` summarizes
+/// these reasons for operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// The flow's target was removed from its service, or the service was removed.
