@@ -134,10 +134,11 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
         Phase::Replaced => 1,
         Phase::Closing => 2,
     });
-    sa.lifetime.write(&mut out);
+    sa.lifetime
+        .write(&mut out, sa.phase == Phase::Established && sa.tasks.contains(&Task::RekeyIke));
     out.writer.u32(u32::try_from(sa.children.len()).unwrap_or(u32::MAX));
-    for child in sa.children.values() {
-        out.child(child);
+    for (spi, child) in &sa.children {
+        out.child(child, sa.tasks.contains(&Task::RekeyChild(*spi)));
     }
     // A Message ID search is stored with the optional fields at the end.
     out.outstanding(sa.outstanding.as_deref().filter(|_| !sa.recovery.is_lost()));
@@ -270,6 +271,12 @@ impl RecordWriter {
         };
     }
 
+    /// Writes the time of an SA's rekey. The queue of requests is not recorded, so a rekey that waits
+    /// there counts as due. The next owner would otherwise let the SA expire.
+    pub(crate) fn rekey_time(&mut self, at: Option<Nanos>, is_queued: bool) {
+        self.deadline(if is_queued { Some(self.now) } else { at });
+    }
+
     fn identity(&mut self, sa: &IkeSa) {
         self.writer.u64(sa.remote_spi()).u8(sa.is_original_initiator().into());
         self.bytes(&sa.authenticated.recorded_identity());
@@ -327,7 +334,7 @@ impl RecordWriter {
         self.bytes(private.to_bytes().as_bytes());
     }
 
-    fn child(&mut self, child: &Child) {
+    fn child(&mut self, child: &Child, is_rekey_queued: bool) {
         let parameters = &child.parameters;
         self.writer.u32(parameters.inbound_spi.get()).u32(parameters.outbound_spi.get());
         self.writer.u8(cipher_number(parameters.inbound_key.algorithm()));
@@ -351,7 +358,7 @@ impl RecordWriter {
             ChildPhase::Closing => 1,
             ChildPhase::Replaced => 2,
         });
-        self.deadline(child.rekey_at);
+        self.rekey_time(child.rekey_at, is_rekey_queued);
         self.deadline(child.expire_at);
     }
 
@@ -568,7 +575,6 @@ impl<'a> RecordReader<'a> {
         let mut sa = self.sa_before_request(local_spi)?;
         sa.outstanding = self.outstanding()?.map(Box::new);
         resume_tasks(&mut sa);
-        resume_rekeys(&mut sa, self.now);
         Ok(sa)
     }
 
@@ -815,24 +821,5 @@ fn resume_tasks(sa: &mut IkeSa) {
     };
     if wants_close && !closing_ike {
         sa.tasks.insert(Task::CloseIke);
-    }
-}
-
-/// Makes the rekeys due again that were waiting behind another request. Their timers had fired, and
-/// the queue is not recorded, so the SAs would otherwise expire.
-fn resume_rekeys(sa: &mut IkeSa, now: Nanos) {
-    if sa.phase != Phase::Established {
-        return;
-    }
-    if sa.lifetime.expires_without_rekey() && !sa.rekeying_ike() {
-        sa.lifetime.schedule_rekey(now);
-    }
-
-    let under_way = sa.pending().and_then(Pending::child_request).map(|asked| asked.old);
-    for (spi, child) in &mut sa.children {
-        let is_in_use = child.phase == ChildPhase::Installed && under_way != Some(*spi);
-        if is_in_use && child.expire_at.is_some() {
-            child.rekey_at.get_or_insert(now);
-        }
     }
 }

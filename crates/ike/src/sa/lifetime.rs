@@ -46,10 +46,6 @@ impl Lifetime {
         self.rekey_at.is_some()
     }
 
-    pub(crate) const fn expires_without_rekey(&self) -> bool {
-        self.expire_at.is_some() && self.rekey_at.is_none()
-    }
-
     /// Makes the IKE SA expire now, even if its lifetime was unlimited.
     pub(super) const fn expire(&mut self, now: Nanos) {
         self.expire_at = Some(now);
@@ -74,8 +70,8 @@ impl Lifetime {
         self.rekey_at.take_if(|at| *at <= now).is_some()
     }
 
-    pub(crate) fn write(&self, out: &mut RecordWriter) {
-        out.deadline(self.rekey_at);
+    pub(crate) fn write(&self, out: &mut RecordWriter, is_rekey_queued: bool) {
+        out.rekey_time(self.rekey_at, is_rekey_queued);
         out.deadline(self.expire_at);
     }
 

@@ -259,26 +259,35 @@ fn sas_of_a_sleeping_device_do_not_expire_while_their_rekey_waits_behind_a_check
 
 #[test]
 fn rekey_that_waits_behind_a_check_of_a_sleeping_device_survives_a_failover() {
-    for of_ike in [false, true] {
+    for (of_ike, is_by_command) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut tunnel = Tunnel::phone();
         let pair = &mut tunnel.pair;
         let before = (the_ike_sa(pair), the_child(pair));
         pair.gateway.set_record_format(RecordFormat::Liveness);
-        let connection = &mut pair.gateway.settings.config.connections[0];
-        *if of_ike { &mut connection.ike_lifetime_s } else { &mut connection.child_lifetime_s } =
-            10;
-        pair.gateway.follow_connection(pair.now, before.0, &[]);
         pair.network.loss_percent = 100;
         pair.gateway.check_liveness(pair.now, before.0).unwrap();
+
+        let connection = &mut pair.gateway.settings.config.connections[0];
+        match (of_ike, is_by_command) {
+            (false, false) => connection.child_lifetime_s = 10,
+            (true, false) => connection.ike_lifetime_s = 10,
+            (false, true) => pair.gateway.rekey_child(pair.now, before.1).unwrap(),
+            (true, true) => pair.gateway.rekey_ike(pair.now, before.0).unwrap(),
+        }
+        pair.gateway.follow_connection(pair.now, before.0, &[]);
 
         // The record is written again when the tunnel counts as down, which is after the rekey is due.
         assert_eq!((tunnel.run(30, false), tunnel.is_down()), (None, true));
         tunnel.pair.take_over();
-        assert_eq!(tunnel.run(3_000, false), None, "{of_ike}");
+        assert_eq!(tunnel.run(3_000, false), None, "{of_ike}, {is_by_command}");
 
         assert!(tunnel.rebind().is_some());
         assert_eq!(tunnel.run(5, true), None);
-        assert_ne!((the_ike_sa(&tunnel.pair), the_child(&tunnel.pair)), before, "{of_ike}");
+        assert_ne!(
+            (the_ike_sa(&tunnel.pair), the_child(&tunnel.pair)),
+            before,
+            "{of_ike}, {is_by_command}"
+        );
     }
 }
 
