@@ -166,7 +166,7 @@ impl SaChangeRequest {
         }
         self.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         if let Some(operator) = self.operator {
-            if !is_complete || !self.search(&mut cx.budget, ike) {
+            if !(is_complete && may_begin && self.search(&mut cx.budget, ike)) {
                 return true;
             }
             self.operator = None;
