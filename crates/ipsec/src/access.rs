@@ -501,6 +501,12 @@ impl RuleBook {
         self.mixes_routing
     }
 
+    /// Returns the number of connections.
+    #[must_use]
+    pub const fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
     /// Returns whether any connection has a many-to-one `map_local`.
     #[must_use]
     pub const fn has_shared_addresses(&self) -> bool {

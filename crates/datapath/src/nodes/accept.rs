@@ -10,6 +10,7 @@
 
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
+use crate::control::tables::Tables;
 use crate::nat::SharedFragment;
 use crate::nodes::access::map_source;
 use crate::nodes::classify::checked_packet;
@@ -24,13 +25,14 @@ use crate::nodes::source_check::{
     check_sources, is_own_flow, is_site_flow, own_mapped_flow, prefetch_routes,
 };
 use crate::nodes::transport::{OuterHeader, outer_header};
-use crate::state::allowed::Allowed;
+use crate::state::allowed::{Allowed, CACHED_CONNECTIONS_MAX};
 use crate::state::runs::Runs;
 use crate::state::sad::Inbound;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
-    AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, PlainPacket, SaSlot,
+    AeadLayout, DropReason, ESP_HEADER_LEN, EtmLayout, InboundSa, Opened, PacketLayout,
+    PlainPacket, SaSlot,
 };
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::napt::has_room_for_header;
@@ -279,6 +281,9 @@ impl<P: Port> Nodes<P> {
         let mut onward = DecryptedBurst::new();
         // Without rules, this check per burst is their only cost.
         if context.tables.access.is_enforced() {
+            if context.tables.access.book().connection_count() > CACHED_CONNECTIONS_MAX {
+                self.prefetch_verdicts(context.tables, places, burst);
+            }
             if !context.tables.routes.is_empty() {
                 prefetch_routes(context.tables, burst);
             }
@@ -290,6 +295,27 @@ impl<P: Port> Nodes<P> {
             self.accept::<false>(context, places, burst, &mut onward);
         }
         self.distribute_burst(context, &mut onward);
+    }
+
+    /// Prefetches the cached verdict on each SA's first packet. It assumes IPv4 in AEAD tunnels,
+    /// because a wrong guess costs only a useless prefetch.
+    #[inline(never)]
+    fn prefetch_verdicts(
+        &mut self,
+        tables: &Tables,
+        places: &Runs<Option<Place>>,
+        burst: &mut [InboundPacket<P::Buf>],
+    ) {
+        for (place, packets) in places.over(burst) {
+            let inbound = place.and_then(|place| self.sad.inbound(place));
+            let esp = packets.first().and_then(InboundPacket::buf).map(PacketBuf::bytes);
+            let front = esp.and_then(|esp| esp.get(ESP_HEADER_LEN..)?.first_chunk::<24>());
+            let Some((inbound, front)) = inbound.zip(front) else { continue };
+
+            let [.., protocol, _, _, _, _, _, _, a, b, c, d, _, _, high, low] = *front;
+            let flow = PackedFlow::new([0, 0, 0, 0, a, b, c, d], protocol, [0, 0, high, low]);
+            self.v4.allowed.prefetch(tables, &inbound.sa, &flow);
+        }
     }
 
     /// Runs the checks after decryption on each packet of a burst, in order, and adds the accepted

@@ -10,6 +10,7 @@ use crate::nodes::access::{Passing, passing};
 use crate::nodes::inner::Inner;
 use crate::state::key::Key;
 use crate::state::shift::Shift;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{InboundSa, SaSlot};
 use std::num::NonZeroU16;
 use std::ops::BitXor;
@@ -17,6 +18,8 @@ use std::ops::BitXor;
 /// The largest number of entries. They take 1.25 MiB for IPv4. A cache miss costs one search of the
 /// rules.
 const ENTRIES_MAX: usize = 1 << 15;
+/// The number of connections whose entries stay in the CPU's cache, so that a prefetch would only cost.
+pub(crate) const CACHED_CONNECTIONS_MAX: usize = 64;
 /// The hash multiplier: odd, and without a regular bit pattern. The hash needs no secret, because a
 /// collision only costs a search of the access rules, which a peer can also cause by sending to a
 /// new destination.
@@ -104,6 +107,23 @@ struct Question<A> {
     destination: A,
 }
 
+impl<A> Question<A> {
+    /// Returns the key for a flow on `sa`. `is_shared` says whether the SA uses its connection's entries.
+    #[inline(always)]
+    fn about<K: Key<Bits = A>>(tables: &Tables, sa: &InboundSa, flow: &K, is_shared: bool) -> Self {
+        let (holder, group) = if is_shared {
+            (sa.connection().get(), NO_GROUP)
+        } else {
+            (sa.id().0, group_of_slot(sa.slot().index()))
+        };
+
+        // No cached answer depends on the source port.
+        let tag = (flow.protocol_and_ports() >> 16) as u32 | u32::from(group) << 24;
+        let version = tables.versions.of_rules(group);
+        Self { holder, tag, version, destination: flow.addresses().1 }
+    }
+}
+
 /// The bits of [`Question::tag`] that hold the port.
 const PORT_BITS: u32 = 0xffff;
 
@@ -123,6 +143,16 @@ impl<K: Key> AllowedCache<K> {
         Self { entries }
     }
 
+    /// Prefetches the entry that [`Self::look_up`] reads first.
+    #[inline(always)]
+    pub(crate) fn prefetch(&mut self, tables: &Tables, sa: &InboundSa, flow: &K) {
+        let question = Question::about(tables, sa, flow, tables.access.shares_verdicts(sa));
+        if let Some(entry) = self.entry(question) {
+            // An entry may lie across two cache lines.
+            prefetch_near(entry, 2);
+        }
+    }
+
     /// Returns how the plain packets of a flow on `sa` pass, or `None` if each packet has to be
     /// examined.
     #[inline(always)]
@@ -136,15 +166,7 @@ impl<K: Key> AllowedCache<K> {
         K: Inner,
     {
         let is_shared = tables.access.shares_verdicts(sa);
-        let (holder, group) = if is_shared {
-            (sa.connection().get(), NO_GROUP)
-        } else {
-            (sa.id().0, group_of_slot(sa.slot().index()))
-        };
-        // No cached answer depends on the source port.
-        let tag = (flow.protocol_and_ports() >> 16) as u32 | u32::from(group) << 24;
-        let version = tables.versions.of_rules(group);
-        let exact = Question { holder, tag, version, destination: flow.addresses().1 };
+        let exact = Question::about(tables, sa, flow, is_shared);
         // Nearly all flows end here, so the rest is out of line and leaves the caller its registers.
         if is_shared || !may_be_for_shared_port(tables, *flow) {
             match self.entry(exact).filter(|it| it.question == exact).map(|it| &it.allowed) {
