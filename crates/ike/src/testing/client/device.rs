@@ -36,7 +36,8 @@ pub enum Platform {
     Apple,
     /// Refuses all rekeys.
     Windows,
-    /// Retransmits slowly, and initiates again after every Delete.
+    /// Retransmits slowly, and initiates again after every Delete. It postpones the rekey of an IKE SA
+    /// that it is reauthenticating.
     StrongSwan,
 }
 
@@ -254,6 +255,13 @@ impl Device {
                 _ => self.last_requests.retain(|spi, _| self.client.ike.has_ike_sa(*spi)),
             }
             self.client.rekey_refusal = self.android_refusal(&header, datagram.payload.len());
+        }
+        let is_reauthenticating = self.superseded.contains(&own);
+        if self.platform == Platform::StrongSwan
+            && is_reauthenticating
+            && self.client.postpone_ike_rekey(now, datagram)
+        {
+            return;
         }
         // With this flag, the client would also drop an IKE SA that crossed its login.
         let is_last_step = header.exchange == ExchangeType::IkeAuth;

@@ -3,7 +3,9 @@
 use holdfast_packet::Nanos;
 
 use super::Client;
-use crate::codec::{ExchangeType, Header, Notify, NotifyType, Payloads};
+use crate::codec::{
+    ExchangeType, HEADER_LEN, Header, Notify, NotifyType, PayloadType, Payloads, Protocol,
+};
 use crate::exchanges::message::Message;
 use crate::{Datagram, IkeSpi};
 
@@ -30,7 +32,29 @@ impl Client {
     /// Refuses or drops the gateway's rekey request, if the test client is configured to do so.
     /// Returns whether the datagram was consumed.
     pub(super) fn declines(&mut self, now: Nanos, datagram: &Datagram) -> bool {
-        let Some(stubborn) = self.rekey_refusal else { return false };
+        self.rekey_refusal.is_some_and(|stubborn| self.decline(now, datagram, stubborn))
+    }
+
+    /// Answers a request to rekey an IKE SA with TEMPORARY_FAILURE. Returns whether the datagram was one.
+    pub(super) fn postpone_ike_rekey(&mut self, now: Nanos, datagram: &Datagram) -> bool {
+        let refusal = RekeyRefusal::Refuses(NotifyType::TEMPORARY_FAILURE.0);
+        self.proposes_ike_sa(datagram) == Some(true) && self.decline(now, datagram, refusal)
+    }
+
+    /// Returns whether a protected message proposes an IKE SA, or `None` if it proposes nothing.
+    fn proposes_ike_sa(&self, datagram: &Datagram) -> Option<bool> {
+        let (header, first) = Header::parse(&datagram.payload).ok()?;
+        let outer = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
+        let encrypted = outer.encrypted.as_ref()?;
+
+        let keys = self.ike.sas.by_spi.get(&header.own_spi())?.inbound_keys();
+        let opened = keys.open(&datagram.payload, encrypted).ok()?;
+
+        let offers = Payloads::parse(encrypted.first, &opened.content, 0).ok()?.proposals().ok()?;
+        Some(offers.iter().any(|offer| offer.protocol == Some(Protocol::Ike)))
+    }
+
+    fn decline(&mut self, now: Nanos, datagram: &Datagram, stubborn: RekeyRefusal) -> bool {
         let Ok((header, _)) = Header::parse(&datagram.payload) else { return false };
         let is_busy = stubborn == RekeyRefusal::IsBusy;
         if header.exchange != ExchangeType::CreateChildSa && !is_busy || header.response {
