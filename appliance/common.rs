@@ -15,6 +15,7 @@ pub(crate) mod handover;
 pub mod joining;
 pub(crate) mod journal;
 pub(crate) mod kernel;
+pub(crate) mod latest;
 pub mod life_locks;
 pub(crate) mod listening;
 pub mod log;

@@ -11,6 +11,7 @@ use super::refusal::{Refusal, RefusalCounters};
 use super::set_socket_options;
 use crate::common::clock;
 use crate::common::fair_queue::FairQueue;
+use crate::common::latest::Latest;
 use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
 use crate::common::pki::pinned;
 use crate::common::{listening, log};
@@ -28,7 +29,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const LISTENER: Token = Token(0);
@@ -76,24 +77,13 @@ struct Shared {
     /// The eventfd with which the TLS handshake thread wakes the controller thread. The
     /// controller's poll is edge-triggered, so the eventfd's counter need not be read.
     wake: OwnedFd,
-    /// A lock-free queue would make the controller spin if it had preempted the handshake thread.
-    updates: Mutex<Updates>,
+    /// The latest TLS configuration and member addresses, held here until the handshake thread
+    /// takes them.
+    tls: Latest<Arc<ServerConfig>>,
+    members: Latest<BTreeSet<IpAddr>>,
     /// The receiver of the connections of clients that have no certificate yet.
     joins: OnceLock<Sender<std::net::TcpStream>>,
     is_closed: AtomicBool,
-}
-
-impl Shared {
-    fn updates(&self) -> MutexGuard<'_, Updates> {
-        self.updates.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The latest TLS configuration and member addresses, until the handshake thread takes them.
-#[derive(Debug, Default)]
-struct Updates {
-    tls: Option<Arc<ServerConfig>>,
-    members: Option<BTreeSet<IpAddr>>,
 }
 
 /// The controller's handle to the thread that accepts connections and does their TLS handshakes.
@@ -130,12 +120,12 @@ impl Handshakes {
 
     /// Uses the TLS server configuration `tls` for the connections that are accepted from now on.
     pub(crate) fn set_tls_config(&self, tls: Arc<ServerConfig>) {
-        self.0.updates().tls = Some(tls);
+        self.0.tls.put(tls);
     }
 
     /// Sets the members' addresses, whose TLS handshakes are served before those of other clients.
     pub(super) fn set_members(&self, members: BTreeSet<IpAddr>) {
-        self.0.updates().members = Some(members);
+        self.0.members.put(members);
     }
 
     pub(super) fn pass_joins_to(&self, server: Sender<std::net::TcpStream>) {
@@ -212,7 +202,8 @@ impl Acceptor {
             refusals: RefusalCounters::default(),
             authenticated: mailbox(),
             wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
-            updates: Mutex::default(),
+            tls: Latest::default(),
+            members: Latest::default(),
             joins: OnceLock::new(),
             is_closed: AtomicBool::new(false),
         });
@@ -307,11 +298,10 @@ impl Acceptor {
         if holdfast_netdev::is_from_peer(&stream) {
             return Ok(());
         }
-        let updates = std::mem::take(&mut *self.shared.updates());
-        if let Some(tls) = updates.tls {
+        if let Some(tls) = self.shared.tls.take() {
             self.tls = tls;
         }
-        if let Some(members) = updates.members {
+        if let Some(members) = self.shared.members.take() {
             self.members = members;
         }
         self.last_token = self.last_token.saturating_add(1);
@@ -424,7 +414,7 @@ mod tests {
         let tls = credentials(create_ca(&[1]).path(), 1).server();
         let acceptor =
             Acceptor::new("member", ([127, 0, 0, 1], 0).into(), INCOMING_LIMITS, tls).unwrap();
-        acceptor.shared.updates().members = Some([[127, 0, 1, 1].into()].into());
+        acceptor.shared.members.put([[127, 0, 1, 1].into()].into());
         acceptor
     }
 
