@@ -18,7 +18,7 @@ use std::ops::BitXor;
 /// The largest number of entries. They take 1.25 MiB for IPv4. A cache miss costs one search of the
 /// rules.
 const ENTRIES_MAX: usize = 1 << 15;
-/// The number of connections whose entries stay in the CPU's cache, so that a prefetch would only cost.
+/// An estimate of the number of connections whose entries stay in the CPU's cache without a prefetch.
 pub(crate) const CACHED_CONNECTIONS_MAX: usize = 64;
 /// The hash multiplier: odd, and without a regular bit pattern. The hash needs no secret, because a
 /// collision only costs a search of the access rules, which a peer can also cause by sending to a

@@ -165,7 +165,7 @@ fn handshake_with_nat_delivery_is_sampled_under_the_services_port() {
 }
 
 #[test]
-fn repeated_syn_stays_with_its_target_after_a_failover_whatever_the_weights_and_trials() {
+fn repeated_syn_stays_with_its_open_target_after_a_failover_despite_hashing_and_trials() {
     // One of the two targets is not the one that hashing chooses.
     for (first, other_is_on_trial) in [(1, false), (2, false), (1, true), (2, true)] {
         let open: &[u64] = if other_is_on_trial { &[first] } else { &[1, 2] };

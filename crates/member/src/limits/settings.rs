@@ -94,7 +94,7 @@ pub const REKEYING_STEPS: usize = SWEEP_STEPS / REKEYED_PER_ROUND;
 pub const SWEEP_PAUSE_MS: u64 = 5;
 
 /// The time after a change in which a new owner assumes that the search for the SAs that it forbids is
-/// unfinished. That search takes about a second with 100,000 SAs.
+/// unfinished. The pauses of that search add up to half a second with 100,000 SAs.
 pub const SWEEP_UNFINISHED_MS: u64 = 2_000;
 
 /// The time for which a standby remembers the previous terms of a changed connection. The owner
