@@ -1,4 +1,5 @@
-//! Tests that `./scripts/demo` and `./scripts/test` explain an unsuitable machine before they build.
+//! Tests that `./scripts/demo` and `./scripts/test` explain an unsuitable machine before they build,
+//! and that `./scripts/test all` keeps honest results.
 //!
 //! The real scripts run with a `PATH` in which small shell programs play the machine's tools.
 
@@ -110,4 +111,129 @@ fn demo_without_apt_names_what_is_missing_and_continues_once_it_is_there() {
 
     tools.push(("pkg-config", "[ $2 != libdpdk ]"));
     expect_refusal("demo", &tools, &["these Debian packages: libdpdk-dev"]);
+}
+
+/// A repository with the real scripts for `./scripts/test all`, and checks that only log their runs.
+struct Repository(tempfile::TempDir);
+
+impl Repository {
+    const TABLE: &str = "\
+build-packages | all | | 1 | check | Build.
+first [NAME] | quick | | 1 | check | Pass.
+second a|b | all | packages manual | 1 | check | Pass unless the file `broken` exists.
+exotic | all | cpu-nonesuch | 1 | check | Need what no machine has.
+all | tool | | | run_all_checks | Run the others.
+";
+    const TEST: &str = r#"#!/usr/bin/env bash
+set -euo pipefail
+. scripts/lib/common.sh
+. scripts/lib/checks.sh
+check() {
+  echo "$mode${HOLDFAST_PACKAGED:+ on packages}" >>target/runs
+  [[ $mode != second || ! -e broken ]]
+}
+mode=$1
+"$(runner_of "$1")" "${@:2}"
+"#;
+
+    fn new() -> Self {
+        let repository = Self(tempfile::tempdir().expect("a directory"));
+        repository.shell(&format!(
+            "git init -q; mkdir -p scripts/lib tests docs target; echo target >.gitignore
+            cp '{ROOT}'/scripts/lib/{{common,requirements,debian,checks}}.sh scripts/lib"
+        ));
+
+        let path = repository.0.path();
+        fs::write(path.join("scripts/lib/checks.txt"), Self::TABLE).expect("a file");
+        fs::write(path.join("scripts/test"), Self::TEST).expect("a file");
+        repository.commit("chmod +x scripts/test");
+        repository
+    }
+
+    fn shell(&self, code: &str) -> String {
+        let output = Command::new("bash")
+            .args(["-ec", &format!("exec 2>&1; {code}")])
+            .current_dir(self.0.path())
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .output()
+            .expect("the shell starts");
+
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "{code}: {text}");
+        text
+    }
+
+    fn commit(&self, change: &str) {
+        self.shell(&format!(
+            "{change}; git add -A; git -c user.name=a -c user.email=a@example.org commit -qm change"
+        ));
+    }
+
+    /// Runs `./scripts/test all`, which must fail because of the exotic check. Returns the checks that
+    /// have run, and the list of open checks.
+    fn run_all(&self, arguments: &str) -> (String, String) {
+        let output = self.shell(&format!(": >target/runs; ! scripts/test all {arguments}"));
+        let (_, open) = output.split_once("for this code:\n").expect(&output);
+        (self.shell("paste -sd, target/runs").trim().to_owned(), open.to_owned())
+    }
+}
+
+#[test]
+fn release_check_resumes_from_committed_results_and_never_passes_a_skipped_check() {
+    let repository = Repository::new();
+    let (runs, open) = repository.run_all("");
+    assert_eq!(runs, "build-packages,first,second on packages");
+    assert!(open.lines().count() == 1 && open.contains("skipped"), "{open}");
+    assert!(open.contains("the CPU lacks nonesuch"), "{open}");
+
+    repository.commit("true");
+    assert_eq!(repository.run_all("").0, "");
+
+    repository.commit("touch docs/page.md");
+    assert_eq!(repository.run_all("").0, "build-packages,second on packages");
+}
+
+#[test]
+fn release_check_names_failed_and_outdated_checks() {
+    let repository = Repository::new();
+    repository.commit("touch broken");
+    let (_, open) = repository.run_all("");
+    assert!(open.lines().any(|it| it.contains("second a|b") && it.contains("failed")), "{open}");
+
+    repository.commit("rm broken");
+    let (runs, open) = repository.run_all("--missing");
+    assert_eq!(runs, "build-packages,second on packages");
+    assert!(open.lines().any(|it| it.contains("first") && it.contains("outdated")), "{open}");
+
+    assert_eq!(repository.run_all("--list").0, "");
+    assert_eq!(repository.run_all("first").0, "first");
+    assert_eq!(repository.run_all("--list").1.lines().count(), 1);
+}
+
+#[test]
+fn release_check_refuses_uncommitted_code_and_a_check_without_a_tier() {
+    let repository = Repository::new();
+    let output = repository.shell("touch new.rs; ! scripts/test all");
+    assert!(output.contains("commit or remove") && output.contains("new.rs"), "{output}");
+
+    let row = "echo 'third | | | 1 | check | Pass.' >>scripts/lib/checks.txt";
+    let output = repository.shell(&format!("{row}; ! scripts/test first"));
+    assert!(output.contains("third has no tier"), "{output}");
+}
+
+#[test]
+fn every_mode_of_the_test_script_has_a_function_and_known_needs() {
+    let code = r#"
+        for file in scripts/lib/{common,checks}.sh; do . "$file"; done
+        for runner in "${check_runners[@]}"; do
+          [ -x "$runner" ] && [ -f "$runner" ] || grep -q "^$runner() " scripts/test scripts/lib/*.sh ||
+            die "$runner does not exist"
+        done
+        for need in ${check_needs[*]}; do missing_need "$need"; done
+        scripts/test --help"#;
+    let output = Command::new("bash").args(["-ec", code]).current_dir(ROOT).output().expect("bash");
+
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("Run the lints"));
 }

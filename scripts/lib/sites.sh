@@ -7,13 +7,16 @@ CONTAINER_PACKAGES=(mmdebstrap systemd-container)
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
 # The commit that `scripts/test upgrade` starts from by default.
-PREVIOUS_RELEASE=2b4802cf
+PREVIOUS_RELEASE=25f216bf
+# The programs that the sites run: those of the packages if the caller names them, or else the debug build.
+SITE_PROGRAMS=${HOLDFAST_PACKAGED:-$TARGET/debug}
 container_options=()
 
 # build_for_sites: builds the programs. With a test among its targets, Cargo reuses the libraries of `scripts/test`.
 build_for_sites() {
   need_namespaces
   step "packages" install_packages "${SITE_PACKAGES[@]}"
+  [ -z "${HOLDFAST_PACKAGED:-}" ] || return 0
   lint_while_building
   # A dozen daemons run at once in the sites. Unoptimized, they lose their leases on two cores.
   step "lints, build" cargo build --locked --workspace --bins --test pages \
@@ -28,13 +31,13 @@ prepare_containers() {
   install_packages "${PACKAGE_PACKAGES[@]}" "${CONTAINER_PACKAGES[@]}"
   daily_debian "$1/root" "${system#debian}" --include="$2"
   # The real packages are built on this release too, and differ only in DPDK.
-  [ "$system" != "debian${DEBIAN_VERSIONS[0]}" ] || check_libraries --shared-dpdk "${PACKAGED_PROGRAMS[@]/#/$TARGET/debug/}"
-  make_packages "$TARGET/debug" "$1"
+  [ "$system" != "debian${DEBIAN_VERSIONS[0]}" ] || check_libraries --shared-dpdk "${PACKAGED_PROGRAMS[@]/#/$SITE_PROGRAMS/}"
+  make_packages "$SITE_PROGRAMS" "$1"
   container_options=(--debian "$1")
 }
 
 run_sites() {
-  /usr/bin/python3 -B tests/system/sites/run.py --programs "$TARGET/debug" --logs "$TARGET/sites" \
+  /usr/bin/python3 -B tests/system/sites/run.py --programs "$SITE_PROGRAMS" --logs "$TARGET/sites" \
     "${container_options[@]}" "$@"
 }
 
@@ -52,7 +55,10 @@ sites() {
   step "the reader of the manual" /usr/bin/python3 -B -m unittest discover --start-directory tests/system/sites
   step "sites" run_sites "$@"
   give_back_hugepages
-  [ $# -gt 0 ] || run_slow_tests "not $(release_tests)"
+  [ $# -eq 0 ] || return 0
+  run_slow_tests "not $(release_tests)"
+  # The tests build the whole workspace, which turns on features that the packaged programs lack.
+  step "the packages' features" cargo check --locked --bins --package holdfast --package holdfast-web
 }
 
 # hook_against_moto: runs the packaged hook for AWS against an imitation of EC2 that shares no code with ours.

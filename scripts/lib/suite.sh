@@ -13,7 +13,7 @@ SMOKE_TESTS='test(=strongswan_connects_with_default_settings_and_flows_reach_eve
   or test(=nat::nat_delivery_map_local_and_an_on_link_pool_keep_their_downloads_through_a_failover)
   or test(=features::bgp_works_on_a_single_nic_with_nat_mapped_prefixes_services_and_access_rules)'
 
-# The slow tests that CI leaves to `scripts/test full`, because their subjects rarely change: other VPN clients, other
+# The slow tests that CI leaves to `scripts/test all`, because their subjects rarely change: other VPN clients, other
 # implementations of ESP, the load generator, shards, and misbehaving BGP neighbors.
 RELEASE_TESTS='(binary_id(/^holdfast::(clients|esp|kernel|load|shards)$/)
   or binary_id(holdfast::chaos) and test(/^shards_/) or binary_id(holdfast::routing) and test(/^isolation::/))'

@@ -9,6 +9,10 @@ trial() {
   step "site $1" run_sites "$@"
 }
 
+packages_site() { trial packages "$@"; }
+container_site() { trial container "$@"; }
+ansible_site() { trial ansible "$@"; }
+
 # prepare_trial SITE: these sites have a system of their own, because the other sites use port 22 themselves.
 prepare_trial() {
   local work=$TARGET/trials package

@@ -56,8 +56,8 @@ SITES = {
     "zones": zones,
     "aws": aws,
 }
-# The sites whose subjects rarely change, and which CI therefore leaves to `./scripts/test full`.
-RELEASE_SITES = {"upgrade", "cloud", "balancer", "zones", "aws"}
+# The sites whose subjects rarely change, and which CI therefore leaves to `./scripts/test all`.
+RELEASE_SITES = {"cloud", "balancer", "zones", "aws"}
 # A site mostly waits, but members that get too little CPU time lose their lease.
 JOBS = len(os.sched_getaffinity(0)) + 1
 # A failure is repeated at the end, because the other sites print thousands of lines after it.

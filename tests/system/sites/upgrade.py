@@ -17,7 +17,8 @@ from harness.site import Machine, Site
 from lab import CONFIG, NEW, OLD, Lab
 
 PAGE = "upgrade.md"
-EARLIER_LEVEL = "level_max = 20\n"
+# The highest feature level of the previous release.
+EARLIER_LEVEL = "level_max = 30\n"
 # The feature level from which a crash needs no rekey.
 MARKS_LEVEL = 26
 
