@@ -1,4 +1,4 @@
-//! Checks the layer diagram in docs/contributing/develop.md: a crate may depend only on lower
+//! Checks the layers in docs/contributing/develop.md: a crate may depend only on lower
 //! layers.
 //!
 //! The test reads `cargo metadata`, so it sees the same dependencies as Cargo. It also fails for a

@@ -5,7 +5,7 @@
 //! A harness is a function that takes bytes and panics if an invariant is violated. No call affects
 //! another, and it opens no socket. A target is a group of harnesses. `scripts/fuzz` runs the
 //! targets under libFuzzer, and the tests replay the inputs in `corpus/`, which those runs produced.
-//! docs/contributing/develop.md lists the parsers of each target.
+//! docs/contributing/tests.md lists the parsers of each target.
 //!
 //! # Example
 //!

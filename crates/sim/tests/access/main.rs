@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `HOLDFAST_CONFIGURATIONS` sets the number of configurations, and `HOLDFAST_FIRST_SEED` the first
-//! seed. docs/contributing/develop.md explains how to add a feature to the model.
+//! seed. docs/contributing/tests.md explains how to add a feature to the model.
 
 #![allow(
     clippy::expect_used,
