@@ -10,6 +10,9 @@ use std::fmt;
 /// The idle time that the manual allows a connection, less the drift of the members' clocks.
 const IDLE_S: u64 = 7_420;
 
+/// The idle time that the manual allows a connection without NAT after its server has closed it.
+const CLOSED_IDLE_S: u64 = 120;
+
 /// The age from which the manual lets a translated connection survive a crash.
 const REPLICATED_MS: u64 = 100;
 
@@ -35,6 +38,8 @@ pub(super) enum Cause {
     /// The peer was away for longer than one of the two hosts retransmits.
     HostGaveUp,
     IdleTooLong,
+    /// The server had closed, and the owner changed after the gateway had given up on the client's FIN.
+    ClosedByServer,
     OpenedDuringCrash,
 }
 
@@ -73,6 +78,14 @@ impl Connection {
         });
     }
 
+    fn was_forgotten_after_close(&self, farm: &Farm) -> bool {
+        let Some(Handshake { first_seq, .. }) = self.handshake else { return false };
+        let heard_at = farm.servers[number_of(first_seq)].heard_before_close(self.socket.local);
+
+        self.destination == Destination::Web
+            && heard_at.is_some_and(|at| at.plus_secs(CLOSED_IDLE_S) < farm.owner_seen_at())
+    }
+
     /// Returns the cause of a failure. Only what has happened since the connection last worked counts.
     pub(super) fn cause(
         &self,
@@ -103,6 +116,8 @@ impl Connection {
             Some(Cause::HostGaveUp)
         } else if now > since.plus_secs(IDLE_S) {
             Some(Cause::IdleTooLong)
+        } else if self.was_forgotten_after_close(farm) {
+            Some(Cause::ClosedByServer)
         } else {
             (self.is_translated && self.was_opened_during_crash).then_some(Cause::OpenedDuringCrash)
         }

@@ -85,6 +85,11 @@ impl Farm {
         }
     }
 
+    /// Returns the time of the first look that has found the present owner.
+    pub(super) const fn owner_seen_at(&self) -> Nanos {
+        self.epoch.1
+    }
+
     pub(super) fn deadline(&self) -> Nanos {
         self.servers
             .iter()

@@ -94,6 +94,12 @@ impl Server {
         self.fault.is_some() || self.changed_at > since
     }
 
+    /// Returns the time of a client's last segment, if the server has closed their connection.
+    pub(super) fn heard_before_close(&self, client: SocketAddrV4) -> Option<Nanos> {
+        let accepted = self.connections.get(&client)?;
+        accepted.socket.is_closing().then_some(accepted.heard_at)
+    }
+
     pub(super) fn deadline(&self) -> Nanos {
         self.timers.first().map_or(Nanos::MAX, |(at, _)| *at)
     }
