@@ -17,7 +17,7 @@ use crate::{Connection, Identity};
 const MAPPING_MS: u64 = 60_000;
 
 /// The time of a login in milliseconds. It is negative if this member's clock started later.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LoginTime(i64);
 
 impl LoginTime {

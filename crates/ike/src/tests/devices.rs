@@ -389,3 +389,35 @@ fn device_that_gets_the_nat_port_of_a_sleeping_one_leaves_it_its_session_and_add
         }
     }
 }
+
+#[test]
+fn reauthenticating_device_keeps_its_address_beside_a_sleeping_session_from_the_same_port() {
+    // The order of the two sessions in the table depends on their random SPIs.
+    for (earlier_logins, requests_own) in (0..8).flat_map(|it| [(it, false), (it, true)]) {
+        let mut config = gateway(pool());
+        config.connections[0].liveness_s = Some(3_600);
+        let mut crowd = Crowd::new(config);
+        for _ in 0..earlier_logins {
+            crowd.log_in(at(1));
+            crowd.log_out(1);
+        }
+
+        let sleeping = crowd.log_in(at(10));
+        crowd.vanish(10);
+        crowd.run_ms(600_000);
+        let own = crowd.log_in(at(10));
+        assert_ne!(own, sleeping);
+
+        // A new owner knows when each session began, but not how long it has been silent.
+        crowd.take_over();
+        let (now, unix_s) = (crowd.now, crowd.gateway.unix_s(crowd.now));
+        for sa in Vec::from_iter(crowd.gateway.sas()) {
+            let age_s = if sa.lease == own { 0 } else { 600 };
+            crowd.gateway.note_login(now, sa.spi, unix_s - age_s);
+        }
+
+        let again = ClientConfig { initial_contact: false, ..at(10) };
+        let again = if requests_own { wishing(again, own[0]) } else { again };
+        assert_eq!(crowd.log_in(again), own, "{earlier_logins}, {requests_own}");
+    }
+}

@@ -44,9 +44,15 @@ impl Login<'_> {
 
     /// Returns the pool addresses that the device which is logging in already holds through an
     /// earlier IKE SA.
+    ///
+    /// A session that was taken for a sleeping device's may have the same address and port. The
+    /// device's own session is the one whose address it requests, or else the latest.
     pub(super) fn addresses_of_device(&self, sas: &SaTable) -> Vec<IpAddr> {
-        let mut there = sas.at(self.sa.path.remote.ip());
-        let own = there.find(|sa| self.is_same_device(sa) && !sa.lease.is_empty());
+        let there = sas.at(self.sa.path.remote.ip());
+        let candidates = there.filter(|sa| self.is_same_device(sa) && !sa.lease.is_empty());
+        let is_requested = |sa: &IkeSa| sa.lease.iter().any(|it| self.wishes.contains(it));
+
+        let own = candidates.max_by_key(|sa| (is_requested(sa), sa.login_time));
         own.map(|sa| sa.lease.clone()).unwrap_or_default()
     }
 
