@@ -136,7 +136,7 @@ impl Ike {
         let by_server = success.filter(|success| success.proof == Proof::Server);
         let account = by_server.map(|success| AccountingSession::of(now, unix_s, spi, success));
         sa.account = account.map(Box::new);
-        let mut since = half_open.address_conflict_since;
+        let (opened_at, mut since) = (half_open.opened_at, half_open.address_conflict_since);
         let cx = &mut self.sa_context(now);
         let displaced = sa.find_room(cx)?;
         let lease = match sa.waits_as_duplicate(cx, &connection, contents, &mut since)? {
@@ -168,7 +168,8 @@ impl Ike {
         sa.sync.support().append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
-            sa.handle_initial_contact(&mut self.sa_context(now), &connection, leased, since);
+            let cx = &mut self.sa_context(now);
+            sa.handle_initial_contact(cx, &connection, leased, opened_at, since);
             if connection.unique == Unique::Replace {
                 self.responder.drop_superseded_logins(&self.settings, &mut self.out, spi);
             }

@@ -16,6 +16,7 @@ use crate::exchanges::responder::Responder;
 use crate::overload::job::Work;
 use crate::policy::config::{Connection, Identity, IkeConfig, Unique};
 use crate::policy::credentials::OwnProof;
+use crate::sa::device::LoginTime;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::keys::IkeKeys;
@@ -182,18 +183,31 @@ impl IkeSa {
     ///
     /// If another IKE SA has a different peer address and the identity may be shared, that SA is
     /// closed only once its peer fails to respond. `since` is the time at which probing of that
-    /// peer started, if it already has. `leased` has the pool addresses that this login gets.
+    /// peer started, if it already has. `leased` has the pool addresses that this login gets, and
+    /// `opened_at` is the time of its IKE_SA_INIT.
     pub(crate) fn handle_initial_contact(
         &mut self,
         cx: &mut SaContext<'_>,
         connection: &Connection,
         leased: &[IpAddr],
+        opened_at: Nanos,
         since: Option<Nanos>,
     ) {
         let identity = self.authenticated.identity();
         for spi in cx.sas.spis_of_peer(identity, connection) {
             let Some(mut other) = cx.sas.by_spi.remove(&spi) else { continue };
             let is_elsewhere = !self.is_same_device(&other, connection, leased);
+
+            // If both ends initiate, the peer may accept our IKE SA after it has written its
+            // INITIAL_CONTACT. The two are ordinary duplicates, unless the peer has dropped ours.
+            let has_overtaken =
+                other.is_original_initiator() && other.login_time > LoginTime::at(opened_at);
+            if has_overtaken && !is_elsewhere {
+                other.check_liveness_unless_leased(cx);
+                cx.sas.put_back(other);
+                continue;
+            }
+
             let is_silent = !connection.lets_devices_sleep()
                 && since.is_some_and(|since| other.is_silent(cx.now, since));
             let is_shared = identity.is_private_address() || self.authenticated.is_name_unproven();

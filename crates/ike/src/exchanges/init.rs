@@ -252,6 +252,7 @@ impl Responder {
                 proof: None,
                 held: None,
                 intermediate: Intermediate::default(),
+                opened_at: cx.now,
                 until: cx.now,
                 claimed: None,
                 eap: None,

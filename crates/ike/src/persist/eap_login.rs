@@ -127,6 +127,7 @@ impl RecordReader<'_> {
         let until = self.now.plus_ms(self.cursor.u64()?);
         let mut half_open = HalfOpen {
             spi_r,
+            opened_at: self.now,
             until,
             spi_i: self.cursor.u64()?,
             own: Ipv4Addr::UNSPECIFIED.into(),

@@ -87,6 +87,8 @@ pub(crate) struct HalfOpen {
     pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
     /// The state of a half-open IKE SA's additional key exchange in IKE_INTERMEDIATE.
     pub(crate) intermediate: Intermediate,
+    /// The time at which IKE_SA_INIT was answered, or at which a new owner restored the login.
+    pub(crate) opened_at: Nanos,
     /// The time at which the half-open IKE SA expires.
     pub(crate) until: Nanos,
     /// The unverified identity in the peer's first IKE_AUTH request.
@@ -544,6 +546,7 @@ mod tests {
             held: None,
             proof: None,
             intermediate: Intermediate::default(),
+            opened_at: Nanos::ZERO,
             until: Nanos::ZERO,
             claimed: None,
             eap: None,

@@ -148,6 +148,47 @@ fn simultaneous_initiators_agree_on_which_ike_sa_to_keep() {
     }
 }
 
+/// Returns a gateway with an IKE SA of its own, while the peer has yet to retransmit its IKE_AUTH.
+fn overtaken() -> (Pair, IkeSpi) {
+    let mut gateway = config();
+    gateway.connections[0].liveness_s = None;
+    let mut pair = Pair::new(gateway, client(), 755);
+    pair.client.ike().initiate_connection(pair.now, "gateway", GATEWAY.into()).unwrap();
+    while pair.gateway.half_open() == 0 {
+        pair.step();
+    }
+
+    // The peer's IKE_AUTH request is lost, and the gateway is done before its retransmission.
+    pair.network = Network { loss_percent: 100, ..Network::GOOD };
+    pair.run_ms(50);
+    pair.network = Network::GOOD;
+    initiate_now(&mut pair);
+    pair.run_ms(200);
+    let ours = the_ike_sa(&pair);
+    (pair, ours)
+}
+
+#[test]
+fn ike_sa_that_a_delayed_initial_contact_spares_ends_if_the_peer_has_dropped_it() {
+    let (mut pair, ours) = overtaken();
+    let peer = pair.client.ike();
+    let (_, dropped) = peer.sas.by_spi.pop_first().unwrap();
+    peer.sa_context(pair.now).discard(dropped);
+
+    pair.run_ms(300_000);
+    assert_ne!(the_ike_sa(&pair), ours);
+}
+
+#[test]
+fn delayed_initial_contact_spares_the_ike_sa_that_the_gateway_has_initiated_meanwhile() {
+    let (mut pair, ours) = overtaken();
+
+    pair.run_ms(5_000);
+    let duplicate = pair.gateway.find_duplicate("road").expect("both IKE SAs exist");
+    assert!([duplicate.keep, duplicate.close].contains(&ours));
+    assert_agreement(&mut pair);
+}
+
 #[test]
 fn a_connection_can_be_initiated_again_after_the_peer_lost_its_state() {
     let mut pair = connected(750);
