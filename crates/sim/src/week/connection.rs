@@ -1,6 +1,6 @@
 //! A user's TCP connection, and the causes for which it may end.
 
-use super::farm::{Destination, Farm};
+use super::farm::{Destination, Farm, TARGETS};
 use super::judge::{Absence, LIMIT_MS};
 use super::server::{NAMES, number_of};
 use super::tcp::{Abort, Socket};
@@ -83,7 +83,7 @@ impl Connection {
         let heard_at = farm.servers[number_of(first_seq)].heard_before_close(self.socket.local);
 
         self.destination == Destination::Web
-            && heard_at.is_some_and(|at| at.plus_secs(CLOSED_IDLE_S) < farm.owner_seen_at())
+            && heard_at.is_some_and(|at| at.plus_secs(CLOSED_IDLE_S) < farm.owner_since())
     }
 
     /// Returns the cause of a failure. Only what has happened since the connection last worked counts.
@@ -107,6 +107,9 @@ impl Connection {
         let has_failed =
             |number: usize| farm.servers[number].has_failed_since(since.minus_ms(LIMIT_MS));
         let has_timed_out = lost_at.is_some() || failure == Failure::Aborted(Abort::Timeout);
+        // The service's other target resets the connection, unless it has failed.
+        let may_have_moved = failure == Failure::Aborted(Abort::Reset)
+            || (0..TARGETS).any(|number| is_own(number ^ 1) && has_failed(number));
 
         if (0..NAMES.len()).any(|number| is_own(number) && has_failed(number)) {
             Some(Cause::OwnTargetFailed)
@@ -116,7 +119,7 @@ impl Connection {
             Some(Cause::HostGaveUp)
         } else if now > since.plus_secs(IDLE_S) {
             Some(Cause::IdleTooLong)
-        } else if self.was_forgotten_after_close(farm) {
+        } else if may_have_moved && self.was_forgotten_after_close(farm) {
             Some(Cause::ClosedByServer)
         } else {
             (self.is_translated && self.was_opened_during_crash).then_some(Cause::OpenedDuringCrash)

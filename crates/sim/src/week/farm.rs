@@ -70,6 +70,8 @@ pub(super) struct Farm {
     samples: [Sample; NAMES.len()],
     /// The owner's epoch, and the first look that has found it.
     epoch: (Option<u64>, Nanos),
+    /// The latest owner, and the time of its takeover.
+    owner: (Option<MemberId>, Nanos),
 }
 
 impl Farm {
@@ -82,12 +84,13 @@ impl Farm {
             review_at: now,
             samples: Default::default(),
             epoch: (None, now),
+            owner: (None, now),
         }
     }
 
-    /// Returns the time of the first look that has found the present owner.
-    pub(super) const fn owner_seen_at(&self) -> Nanos {
-        self.epoch.1
+    /// Returns the time at which the present owner has taken over.
+    pub(super) const fn owner_since(&self) -> Nanos {
+        self.owner.1
     }
 
     pub(super) fn deadline(&self) -> Nanos {
@@ -104,6 +107,10 @@ impl Farm {
         journal: &mut Journal<'_>,
     ) -> Option<Destination> {
         let now = world.now();
+        if let Some(owner) = world.owner().filter(|it| Some(*it) != self.owner.0) {
+            self.owner = (Some(owner), now);
+        }
+
         self.servers.iter_mut().for_each(|server| server.run(world));
         if self.review_at <= now {
             self.review_at = now.plus_secs(REVIEW_S);
