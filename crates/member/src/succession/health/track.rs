@@ -44,6 +44,8 @@ pub(super) struct Tally {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Track {
     probes: VecDeque<Probe>,
+    /// The send time of the oldest pending probe. Every turn of the member asks for it.
+    waiting_since: Option<Nanos>,
     streak: Option<Streak>,
     /// The send time of the newest answered health probe to this destination.
     answered: Option<Nanos>,
@@ -61,6 +63,7 @@ impl Track {
     pub(super) fn set_active(&mut self, active: bool) {
         if !active {
             self.probes.clear();
+            self.waiting_since = None;
             self.streak = None;
         }
         self.is_active = active;
@@ -98,6 +101,7 @@ impl Track {
             self.probes.pop_front();
         }
         self.probes.push_back(Probe { number, sent: now, outcome: Outcome::Pending });
+        self.find_oldest_pending();
     }
 
     /// Records a reply to a health probe. ARP and neighbour discovery carry no number, so such a
@@ -113,22 +117,32 @@ impl Track {
         let before = self.streak.unwrap_or(Streak { since: sent, latest: sent, count: 0 });
         let (latest, count) = (before.latest.max(sent), before.count.saturating_add(1));
         self.streak = Some(Streak { latest, count, ..before });
+        self.find_oldest_pending();
     }
 
     /// Marks as lost the unanswered health probes that were sent up to `deadline`.
     pub(super) fn expire(&mut self, deadline: Nanos) {
+        if self.waiting_since.is_none_or(|sent| sent > deadline) {
+            return;
+        }
+
         let is_late =
             |probe: &&mut Probe| probe.outcome == Outcome::Pending && probe.sent <= deadline;
         for probe in self.probes.iter_mut().filter(is_late) {
             probe.outcome = Outcome::Lost;
             self.streak = None;
         }
+        self.find_oldest_pending();
+    }
+
+    fn find_oldest_pending(&mut self) {
+        let waiting = self.probes.iter().find(|probe| probe.outcome == Outcome::Pending);
+        self.waiting_since = waiting.map(|probe| probe.sent);
     }
 
     /// Returns the send time of the oldest health probe that still waits for its reply.
-    pub(super) fn waiting_since(&self) -> Option<Nanos> {
-        let waiting = self.probes.iter().find(|probe| probe.outcome == Outcome::Pending);
-        waiting.map(|probe| probe.sent)
+    pub(super) const fn waiting_since(&self) -> Option<Nanos> {
+        self.waiting_since
     }
 
     /// Returns the send times of the lost health probes that were sent after `after`, oldest first.
