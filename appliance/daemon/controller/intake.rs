@@ -35,6 +35,10 @@ const EVENTS_PER_VISIT: usize = 8;
 /// The interval at which the controller polls for worker events instead of being woken, as long as
 /// events arrive less than two intervals apart.
 const EVENT_POLL_US: u64 = 250;
+/// The same interval after a measurement window with [`EVENTS_PER_MS_STEADY`] or more. A turn costs
+/// as much as several events, so it then takes more of them, unless the controller waits for an answer.
+const STEADY_EVENT_POLL_US: u64 = 1_000;
+const EVENTS_PER_MS_STEADY: u64 = 5;
 
 /// The unit to which CPU time is rounded down when the controller picks the least-served class of
 /// frames passed up by workers. With rounding, a class that needs little time at worst ties with a
@@ -76,6 +80,8 @@ trait Work {
     /// Handles one event that a worker thread has sent to the controller, and returns whether there
     /// was one.
     fn event(&mut self, worker: u32) -> Result<bool, Self::Error>;
+    /// Returns whether a switchover or a scan of the flow tables waits for an answer from a worker.
+    fn awaits_answer(&self) -> bool;
     /// Lets the next worker event wake the controller, and returns whether an event is already
     /// waiting.
     fn listen_for_events(&mut self) -> bool;
@@ -101,11 +107,21 @@ pub(super) struct Intake {
     /// The time of the controller's next poll for events from worker threads, while those events do
     /// not wake the controller.
     poll_at: Option<Nanos>,
+    event_rate: EventRate,
     queues: [Queue; QUEUES],
     allowance: Allowance,
     /// The time at which an event loop iteration ran out of budget with input still waiting, if it
     /// did.
     unfinished_at: Option<Nanos>,
+}
+
+/// The number of worker events in consecutive measurement windows.
+#[derive(Debug, Clone, Copy, Default)]
+struct EventRate {
+    window_start: Nanos,
+    events: u64,
+    /// Whether the previous window had a steady load.
+    is_steady: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -164,6 +180,7 @@ impl Intake {
             while taken < EVENTS_PER_VISIT && work.event(worker)? {
                 taken += 1;
                 has_taken = true;
+                self.event_rate.events += 1;
                 if work.now() >= end {
                     self.unfinished_at = Some(end);
                     return Ok(());
@@ -179,10 +196,13 @@ impl Intake {
     /// until the controller polls for it.
     fn await_events<W: Work>(&mut self, work: &mut W, has_taken: bool) {
         let now = work.now();
+        let is_patient = self.event_rate.is_steady(now) && !work.awaits_answer();
+        let interval_us = if is_patient { STEADY_EVENT_POLL_US } else { EVENT_POLL_US };
+
         self.poll_at = if has_taken {
             let previous = self.last_event_at.replace(now);
-            let is_frequent = previous.is_some_and(|at| now < at.plus_us(2 * EVENT_POLL_US));
-            is_frequent.then(|| now.plus_us(EVENT_POLL_US))
+            let is_frequent = previous.is_some_and(|at| now < at.plus_us(2 * interval_us));
+            is_frequent.then(|| now.plus_us(interval_us))
         } else {
             self.poll_at.filter(|at| now < *at)
         };
@@ -224,6 +244,18 @@ impl Intake {
             }
         }
         Ok(())
+    }
+}
+
+impl EventRate {
+    fn is_steady(&mut self, now: Nanos) -> bool {
+        let passed_ms = now.ms_since(self.window_start);
+        if passed_ms >= WINDOW_MS {
+            let is_steady = self.events / passed_ms >= EVENTS_PER_MS_STEADY;
+            *self = Self { window_start: now, events: 0, is_steady };
+        }
+
+        self.is_steady
     }
 }
 

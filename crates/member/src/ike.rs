@@ -81,11 +81,6 @@ impl Exchanges {
         self.outbox.oldest_step().or_else(|| engine.next_step()).is_none_or(|oldest| oldest > step)
     }
 
-    /// Returns a time in the past if IKE state changes are ready to be proposed to the Raft log.
-    pub(crate) fn proposal_due(&self) -> Option<Nanos> {
-        self.outbox.has_waiting().then_some(Nanos::ZERO)
-    }
-
     /// Drops the IKE results that are not yet committed or sent. The next owner continues from the
     /// replicated records.
     pub(crate) fn abandon(&mut self) {
@@ -267,6 +262,12 @@ impl Member {
         }
     }
 
+    /// Returns the time at which IKE's pending state changes are to be proposed. A switchover waits
+    /// for them.
+    pub(crate) fn steps_due(&self) -> Option<Nanos> {
+        self.exchanges.outbox.proposal_due(self.succession.is_handing_over())
+    }
+
     /// Proposes IKE's pending state changes.
     pub(crate) fn propose_steps(&mut self, now: Nanos) {
         let Some(owner) = self.cx.ownership.owner() else { return };
@@ -279,7 +280,7 @@ impl Member {
             let changes = crate::sas::reservation::with_reservations(&self.cx, &self.ike, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
-                    self.exchanges.outbox.proposed(id, steps);
+                    self.exchanges.outbox.proposed(now, id, steps);
                     self.sas.proposed(id, records);
                 }
                 // This includes records that some member could not read yet. The peer retries.

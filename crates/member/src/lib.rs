@@ -143,6 +143,7 @@ mod networks;
 mod operator;
 mod ownership;
 pub mod plural;
+mod rate;
 mod replacement;
 mod restart;
 mod routing;

@@ -403,6 +403,12 @@ impl Member {
         self.cx.is_active_owner(now)
     }
 
+    /// Returns whether this member is handing its ownership over to another.
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        self.succession.is_handing_over()
+    }
+
     /// Passes a notice to all subscribers. The pattern names every field, so that a new component
     /// cannot be forgotten.
     pub(crate) fn notify(&mut self, notice: impl Fn(&mut dyn Subscriber, &mut Context)) {

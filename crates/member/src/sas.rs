@@ -47,7 +47,7 @@ use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::resumption::Resumption;
 use crate::sas::session_log::SessionCounter;
-use crate::sas::steps::{Step, saturating_u32};
+use crate::sas::steps::{Step, Urgency, saturating_u32};
 use crate::sas::unknown_spi::UnknownSpis;
 use crate::sas::volume::{
     LifetimeState, Usage, VolumeLifetime, Volumes, grant_item, sequence_number_state,
@@ -344,15 +344,17 @@ impl Sas {
         let used = next.saturating_sub(1);
         let carried = self.volumes.usage(child, Direction::Outbound, used, bytes);
         let wear = life.state(&carried, spi).max(sequence_number_state(granted, esn));
-        let step =
-            Step { rate_pps, doublings: self.grants.demand.doublings(now), level: cx.level() };
+        let doublings = steps::doublings(self.grants.demand.per_s(now));
+        let step = Step { rate_pps, doublings, level: cx.level() };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
         let packets = life.grant(&carried, granted, saturating_u32(step.outbound(esn) + refill));
         if let Some(item) = grant_item(cx, spi, Direction::Outbound, life, carried, packets) {
             self.grants.want_item(now, item);
-            if step.is_urgent(left) {
-                self.grants.hurry();
+            match step.urgency(left) {
+                Urgency::Now => self.grants.hurry(),
+                Urgency::Soon => self.grants.shorten_batch(),
+                Urgency::Later => {}
             }
         }
         wear

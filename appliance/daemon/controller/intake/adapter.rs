@@ -14,6 +14,8 @@ struct Adapter<'a> {
     /// The SAs that the workers no longer use. They are dropped on a background thread, because
     /// wiping their keys takes time.
     retired: Vec<Retired>,
+    /// Whether a part of a flow table has arrived, which usually leads to a query for the next part.
+    has_flows: bool,
 }
 
 impl Controller {
@@ -23,7 +25,7 @@ impl Controller {
         &mut self,
     ) -> Result<(), ControllerError> {
         let mut intake = self.intake;
-        let mut adapter = Adapter { controller: self, retired: Vec::new() };
+        let mut adapter = Adapter { controller: self, retired: Vec::new(), has_flows: false };
         intake.turn(&mut adapter)?;
         let retired = adapter.retired;
         self.intake = intake;
@@ -56,9 +58,16 @@ impl Work for Adapter<'_> {
                 self.retired.push(sa);
             }
             Some(WorkerEvent::Retired(Retired::Frame(_))) => {}
-            Some(event) => self.controller.handle(Input::Worker { worker, event })?,
+            Some(event) => {
+                self.has_flows |= matches!(event, WorkerEvent::Flows { .. });
+                self.controller.handle(Input::Worker { worker, event })?;
+            }
         }
         Ok(true)
+    }
+
+    fn awaits_answer(&self) -> bool {
+        self.has_flows || self.controller.parts.member.is_handing_over()
     }
 
     fn listen_for_events(&mut self) -> bool {

@@ -22,6 +22,7 @@ struct Machine {
     single_events: u64,
     /// Whether the next worker event wakes the simulated controller.
     is_listening: bool,
+    awaits_answer: bool,
     /// The classes of frames that every simulated worker floods the controller with, each with the
     /// time that the controller needs for one frame.
     floods: Vec<(PuntClass, u64)>,
@@ -91,6 +92,10 @@ impl Work for Machine {
         self.spend(us);
         self.events[worker as usize] += 1;
         Ok(true)
+    }
+
+    fn awaits_answer(&self) -> bool {
+        self.awaits_answer
     }
 
     fn listen_for_events(&mut self) -> bool {
@@ -190,20 +195,20 @@ fn controller_thread_sets_no_polling_timer_while_worker_threads_are_idle() {
     assert_eq!(intake.deadline(), None);
 }
 
-/// Makes a simulated worker queue 400 events for the controller, `interval_us` apart. Returns how
+/// Makes a simulated worker queue events for the controller, `interval_us` apart. Returns how
 /// many of them woke the controller, and the most that waited at once.
-fn wake_ups(interval_us: u64) -> (u64, u64) {
-    let (mut machine, mut intake) = (Machine::default(), Intake::new());
+fn wake_ups(mut machine: Machine, events: u64, interval_us: u64) -> (u64, u64) {
+    let mut intake = Intake::new();
     let Ok(()) = intake.turn(&mut machine);
     let (mut wake_ups, mut most_waiting) = (0, 0);
-    for number in 1..=401 {
+    for number in 1..=events + 1 {
         let raised = Nanos::ZERO.plus_us(number * interval_us);
         // After the last event, the controller runs until it has no deadline.
-        while let Some(due) = intake.deadline().filter(|due| *due <= raised || number > 400) {
+        while let Some(due) = intake.deadline().filter(|due| *due <= raised || number > events) {
             machine.now = machine.now.max(due);
             let Ok(()) = intake.turn(&mut machine);
         }
-        if number <= 400 {
+        if number <= events {
             machine.now = machine.now.max(raised);
             machine.single_events += 1;
             most_waiting = most_waiting.max(machine.single_events);
@@ -213,14 +218,24 @@ fn wake_ups(interval_us: u64) -> (u64, u64) {
             }
         }
     }
-    assert_eq!((machine.events[0], machine.is_listening), (400, true));
+    assert_eq!((machine.events[0], machine.is_listening), (events, true));
     (wake_ups, most_waiting)
 }
 
 #[test]
 fn rare_worker_events_wake_the_controller_and_frequent_ones_are_polled() {
-    assert_eq!(wake_ups(1_000), (400, 1));
-    let (wake_ups, most_waiting) = wake_ups(25);
+    assert_eq!(wake_ups(Machine::default(), 400, 1_000), (400, 1));
+    let (wake_ups, most_waiting) = wake_ups(Machine::default(), 400, 25);
     assert_eq!(wake_ups, 2);
+    assert!(most_waiting <= 11, "{most_waiting} events waited");
+}
+
+#[test]
+fn steady_stream_of_worker_events_is_polled_once_a_millisecond_unless_an_answer_is_awaited() {
+    let (_, most_waiting) = wake_ups(Machine::default(), 8_000, 25);
+    assert!((40..=42).contains(&most_waiting), "{most_waiting} events waited");
+
+    let awaiting = Machine { awaits_answer: true, ..Machine::default() };
+    let (_, most_waiting) = wake_ups(awaiting, 8_000, 25);
     assert!(most_waiting <= 11, "{most_waiting} events waited");
 }

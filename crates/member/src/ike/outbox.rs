@@ -11,14 +11,16 @@
 //! sent before the step that produced it is committed. Responses to IKE_SA_INIT bypass the queue:
 //! they depend on no record, and anyone can trigger them from a spoofed address.
 //!
-//! While earlier log entries are being written, further steps are batched into the next entry. A
-//! thousand exchanges per second thus need only a few hundred entries, and a single exchange never
-//! waits.
+//! While earlier log entries are being written, further steps are batched into the next entry.
+//! While steps are frequent, a pause follows each entry too. Thousands of exchanges per second thus
+//! need only a few hundred entries, and on a quiet gateway an exchange never waits.
 
 use crate::limits;
+use crate::rate::Rate;
 use crate::sas::session_log;
 use holdfast_cluster::{Mutation, SessionStep, StateChange, UnknownFields, mutated, small};
 use holdfast_ike::{Change, Datagram, FairTable, Ready, Source};
+use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::VecDeque;
 
@@ -54,12 +56,22 @@ pub(crate) struct Outbox {
     /// Whether the replicas refused an IKE state change. The IKE state machine and the replicated
     /// SA records then disagree until the former is reloaded from the records.
     stale: bool,
+    /// The rate at which steps are proposed.
+    rate: Rate,
+    /// The end of the pause after the last log entry.
+    paused_until: Nanos,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
-        let sources = FairTable::new(capacity());
-        Self { steps: VecDeque::new(), sources, init_responses: Vec::new(), stale: false }
+        Self {
+            steps: VecDeque::new(),
+            sources: FairTable::new(capacity()),
+            init_responses: Vec::new(),
+            stale: false,
+            rate: Rate::default(),
+            paused_until: Nanos::ZERO,
+        }
     }
 }
 
@@ -170,9 +182,16 @@ impl Outbox {
 
     /// Records that the `steps` IKE results from [`Self::next_proposal`] were proposed to the Raft
     /// log as entry `id`.
-    pub(crate) fn proposed(&mut self, id: ProposalId, steps: usize) {
-        let waiting = self.steps.iter_mut().filter(|it| matches!(it.stage, Stage::Waiting(_)));
-        waiting.take(steps).for_each(|step| step.stage = Stage::Proposed(id));
+    pub(crate) fn proposed(&mut self, now: Nanos, id: ProposalId, steps: usize) {
+        let mut waiting = self.steps.iter_mut().filter(|it| matches!(it.stage, Stage::Waiting(_)));
+        waiting.by_ref().take(steps).for_each(|step| step.stage = Stage::Proposed(id));
+
+        // A pause gains nothing if the entry had no room for all steps.
+        let took_all = waiting.next().is_none();
+        self.rate.add(now, steps as u64);
+        if took_all && self.rate.per_s(now) >= limits::STEPS_PER_S_BUSY {
+            self.paused_until = now.plus_ms(limits::STEPS_BUSY_PAUSE_MS);
+        }
     }
 
     /// Records that the Raft log entry `id` with IKE state changes was applied, or refused by every
@@ -217,9 +236,12 @@ impl Outbox {
         datagrams
     }
 
-    /// Returns whether IKE state changes are waiting and can be proposed to the Raft log now.
-    pub(crate) fn has_waiting(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_))) && self.may_propose()
+    /// Returns the time at which the waiting IKE state changes are to be proposed, if there is room
+    /// for another log entry. With `is_urgent` or a full queue, they do not wait for the end of a pause.
+    pub(crate) fn proposal_due(&self, is_urgent: bool) -> Option<Nanos> {
+        let has_waiting = self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_)));
+        let due = if is_urgent || self.is_full() { Nanos::ZERO } else { self.paused_until };
+        (has_waiting && self.may_propose()).then_some(due)
     }
 
     /// Drops all queued IKE results. The IKE state is then reloaded from the replicated SA records,
@@ -315,7 +337,7 @@ mod tests {
         outbox.push(ready(3, true), ANYBODY);
         for index in [10, 11] {
             assert!(outbox.next_proposal().is_some());
-            outbox.proposed(id(index), 1);
+            outbox.proposed(Nanos::ZERO, id(index), 1);
         }
         assert!(outbox.next_proposal().is_none());
         assert!(sent(&mut outbox).is_empty());
@@ -333,19 +355,45 @@ mod tests {
             let (changes, steps) =
                 outbox.next_proposal().expect("the first steps are proposed at once");
             assert_eq!((changes.len(), steps), (1, 1));
-            outbox.proposed(id(number as u64), steps);
+            outbox.proposed(Nanos::ZERO, id(number as u64), steps);
         }
         (7..=9).for_each(|number| outbox.push(ready(number, true), ANYBODY));
-        assert!(outbox.next_proposal().is_none() && !outbox.has_waiting());
+        assert!(outbox.next_proposal().is_none() && outbox.proposal_due(false).is_none());
         outbox.applied(id(1), false);
         let (changes, steps) = outbox.next_proposal().expect("there is room again");
         assert_eq!((changes.len(), steps), (3, 3));
-        outbox.proposed(id(20), steps);
+        outbox.proposed(Nanos::ZERO, id(20), steps);
         sent(&mut outbox);
         (2..=limits::STEPS_ENTRIES_MAX).for_each(|of| outbox.applied(id(of as u64), false));
         sent(&mut outbox);
         outbox.applied(id(20), false);
         assert_eq!(sent(&mut outbox), [7, 8, 9], "all steps are sent once their entry is applied");
+    }
+
+    /// Returns the number of log entries for the steps of the second half of a second, if the disk
+    /// is so fast that each entry is applied before the next step.
+    fn entries(steps_per_s: u64, is_urgent: bool) -> usize {
+        let (mut outbox, mut entries) = (Outbox::default(), 0);
+        for number in 0..steps_per_s {
+            let now = Nanos(number * 1_000_000_000 / steps_per_s);
+            outbox.push(Ready { id: number, ..ready(1, true) }, ANYBODY);
+
+            if outbox.proposal_due(is_urgent).is_some_and(|due| due <= now) {
+                let (_, steps) = outbox.next_proposal().unwrap();
+                outbox.proposed(now, id(number), steps);
+                outbox.applied(id(number), false);
+                assert_eq!(sent(&mut outbox).len(), steps);
+                entries += usize::from(now.ms() >= 500);
+            }
+        }
+        entries
+    }
+
+    #[test]
+    fn frequent_ike_state_changes_share_log_entries_unless_a_switchover_waits() {
+        assert_eq!(entries(250, false), 125);
+        assert_eq!(entries(4_000, false), 100);
+        assert_eq!(entries(4_000, true), 2_000);
     }
 
     #[test]
@@ -371,7 +419,7 @@ mod tests {
             }
         }
         assert!(outbox.len() <= capacity() / 2 + 1 && outbox.has_room_for(quiet));
-        outbox.proposed(id(10), 1);
+        outbox.proposed(Nanos::ZERO, id(10), 1);
         outbox.applied(id(10), false);
         outbox.release();
         assert!(outbox.sources.is_empty() && outbox.has_room_for(noisy));
@@ -402,8 +450,8 @@ mod tests {
         for n in 1..=3 {
             outbox.push(ready(n, true), ANYBODY);
         }
-        outbox.proposed(id(10), 1);
-        outbox.proposed(id(11), 1);
+        outbox.proposed(Nanos::ZERO, id(10), 1);
+        outbox.proposed(Nanos::ZERO, id(11), 1);
         outbox.applied(id(10), true);
         assert!(outbox.is_stale() && !outbox.wants_reload(), "entry 11 is still in the log");
         outbox.push(ready(4, false), ANYBODY);

@@ -1,8 +1,22 @@
 //! The limits for the reservation and the replication of ESP sequence numbers.
 
-/// The time for which requests for ESP sequence numbers are batched. It keeps log entries few at
-/// any packet rate and adds little delay.
+/// The usual time for which requests for ESP sequence numbers are batched. It keeps log entries few
+/// at any packet rate and adds little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
+
+/// The rate of requests for ESP sequence numbers, per second, from which batches take longer. A log
+/// entry costs the controller as much as dozens of requests.
+pub const GRANTS_PER_S_BUSY: u64 = 2_000;
+
+/// The number of requests that such a batch waits for.
+pub const GRANTS_PER_BUSY_BATCH: u64 = 256;
+
+/// The longest time for which such a batch waits.
+pub const GRANT_BUSY_BATCH_MS: u64 = 10;
+
+/// A request does not wait for such a long batch if the SA's remaining numbers last for less than this
+/// time. It allows for a slow commit, and for a packet rate that is still rising.
+pub const GRANT_SOON_MS: u64 = 250;
 
 /// A request for more ESP sequence numbers is urgent if the SA's remaining numbers last for less
 /// than this time.
@@ -22,9 +36,6 @@ pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 
 /// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
-
-/// The time over which the rate of requests for ESP sequence numbers is averaged.
-pub const GRANT_DEMAND_MS: u64 = 250;
 
 /// The inbound numbers that a site gets in advance during a rolling upgrade. Half of them last for a
 /// commit of 25 ms at 20 million packets a second.

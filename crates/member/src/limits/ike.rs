@@ -9,6 +9,14 @@ pub const PENDING_READY_MAX: usize = 1_024;
 /// entry, because each entry costs messages to and from every member and part of a disk sync.
 pub const STEPS_ENTRIES_MAX: usize = 2;
 
+/// The rate of IKE results, per second, from which they are collected for [`STEPS_BUSY_PAUSE_MS`]
+/// before they are proposed. A log entry costs the controller as much as several DPD requests, and a
+/// fast disk would otherwise let nearly every result have an entry of its own.
+pub const STEPS_PER_S_BUSY: u64 = 400;
+
+/// The pause between log entries with IKE results while those are frequent.
+pub const STEPS_BUSY_PAUSE_MS: u64 = 5;
+
 /// The size limit of a log entry with IKE results. It is a fraction of the general limit, so that
 /// the entry delays no heartbeat.
 pub const STEPS_ENTRY_BYTES: usize = 128 * 1024;

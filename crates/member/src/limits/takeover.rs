@@ -4,7 +4,7 @@ use super::PENDING_READY_MAX;
 
 /// The maximum number of concurrent SA rekeys after a failover. Each has at most one result among
 /// the [`PENDING_READY_MAX`], so no response is dropped and a quarter stays free for logins. A
-/// rekey takes two round trips, so with 50 ms each this allows 7000 a second.
+/// rekey takes two round trips, so with 50 ms each this allows about 7000 a second.
 pub const RENEWALS_OUTSTANDING_MAX: usize = PENDING_READY_MAX / 4 * 3;
 
 /// The maximum number of post-failover SA rekeys started per round, so that the key exchanges do

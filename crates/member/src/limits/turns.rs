@@ -13,3 +13,6 @@ pub const TURN_WORK_MAX: usize = TURN_FULL_WORK + BATCH_WORK + BATCH_WORK / 2;
 /// The number of Child SAs up to which a configuration change reaches all tables at once, even in a
 /// full turn.
 pub const CHANGED_AT_ONCE_MAX: usize = 64;
+
+/// The time over which the rates of requests for sequence numbers and of IKE results are averaged.
+pub const RATE_WINDOW_MS: u64 = 250;

@@ -1,13 +1,14 @@
 //! Requests sequence numbers in time and in batches. [`super::steps`] decides how many.
 //!
 //! ```text
-//!   RangeLow, Received -----> wanted ---> one Command::Grant per few ms ---> applied ---> worker
+//!   RangeLow, Received -----> wanted ---> one Command::Grant per batch ----> applied ---> worker
 //!                              ^                      |
 //!                              '---- asked again if nothing came back
 //! ```
 
 use crate::limits;
-use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, saturating_u32};
+use crate::rate::Rate;
+use crate::sas::steps::{OUTBOUND_PACKETS_MIN, saturating_u32};
 use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -22,10 +23,12 @@ pub(crate) struct Grants {
     /// The number of outbound ESP sequence numbers that each SA still has to skip at its peer's
     /// request.
     skipping: BTreeMap<Spi, u64>,
-    pub(crate) demand: Demand,
+    pub(crate) demand: Rate,
     flush_at: Nanos,
     /// The earliest time for proposing a batch with an urgent request for sequence numbers.
     urgent_at: Nanos,
+    /// The time at which the next batch would be proposed if requests were rare.
+    usual_at: Nanos,
 }
 
 impl Grants {
@@ -51,6 +54,13 @@ impl Grants {
     pub(crate) fn hurry(&mut self) {
         if !self.wanted.is_empty() {
             self.flush_at = self.flush_at.min(self.urgent_at);
+        }
+    }
+
+    /// Lets the next batch be proposed after the usual pause, however frequent the requests are.
+    pub(crate) fn shorten_batch(&mut self) {
+        if !self.wanted.is_empty() {
+            self.flush_at = self.flush_at.min(self.usual_at);
         }
     }
 
@@ -114,13 +124,14 @@ impl Grants {
         }
         self.demand.add(now, batch.len() as u64);
         self.urgent_at = now.plus_us(limits::GRANT_URGENT_PAUSE_US);
-        self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
+        self.usual_at = now.plus_ms(limits::GRANT_BATCH_MS);
+        self.flush_at = now.plus_ms(batch_ms(self.demand.per_s(now)));
     }
 
     /// Delays the next batch of requests for ESP sequence numbers after a Raft proposal failed.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.flush_at = now.plus_ms(limits::PROPOSE_RETRY_MS);
-        self.urgent_at = self.flush_at;
+        (self.urgent_at, self.usual_at) = (self.flush_at, self.flush_at);
     }
 
     /// Notes that an SA's request for more ESP sequence numbers was granted or refused by the
@@ -139,9 +150,20 @@ impl Grants {
     }
 }
 
+/// Returns the pause between two batches at a rate of `per_s` requests.
+fn batch_ms(per_s: u64) -> u64 {
+    if per_s < limits::GRANTS_PER_S_BUSY {
+        return limits::GRANT_BATCH_MS;
+    }
+
+    let filling_ms = limits::GRANTS_PER_BUSY_BATCH * 1_000 / per_s;
+    filling_ms.clamp(limits::GRANT_BATCH_MS, limits::GRANT_BUSY_BATCH_MS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sas::steps::{Step, Urgency};
 
     fn spi(value: u32) -> Spi {
         Spi::new(value).unwrap()
@@ -200,6 +222,43 @@ mod tests {
         grants.postpone(now);
         grants.hurry();
         assert_eq!(grants.due(), Some(now.plus_ms(limits::PROPOSE_RETRY_MS)));
+    }
+
+    /// Returns the state after a second of `per_s` requests, and the entries in its second half.
+    fn after_a_second_of(per_s: u32) -> (Grants, usize) {
+        let (mut grants, mut entries) = (Grants::default(), 0);
+        for number in 0..per_s {
+            let now = Nanos(u64::from(number) * 1_000_000_000 / u64::from(per_s));
+            grants.want(now, spi(256 + number), Direction::Outbound, 1_024);
+
+            let batch = grants.batch(now);
+            if !batch.is_empty() {
+                grants.proposed(now, &batch);
+                entries += usize::from(now.ms() >= 500);
+            }
+        }
+        (grants, entries)
+    }
+
+    #[test]
+    fn frequent_sequence_number_requests_share_fewer_log_entries() {
+        let entries = [1_000, 20_000, 200_000].map(|per_s| after_a_second_of(per_s).1);
+        assert_eq!(entries, [250, 50, 250]);
+    }
+
+    #[test]
+    fn request_of_an_sa_with_few_numbers_left_does_not_wait_for_a_long_batch() {
+        let step = Step { rate_pps: 100_000, doublings: 0, level: 0 };
+        let urgencies = [500, 1_500, 50_000].map(|left| step.urgency(left));
+        assert_eq!(urgencies, [Urgency::Now, Urgency::Soon, Urgency::Later]);
+
+        let (mut grants, _) = after_a_second_of(20_000);
+        let now = Nanos::from_secs(1);
+        grants.proposed(now, &[]);
+        assert_eq!(grants.due(), Some(now.plus_ms(limits::GRANT_BUSY_BATCH_MS)));
+
+        grants.shorten_batch();
+        assert_eq!(grants.due(), Some(now.plus_ms(limits::GRANT_BATCH_MS)));
     }
 
     #[test]

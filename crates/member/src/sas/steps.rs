@@ -3,7 +3,6 @@
 
 use crate::limits;
 use holdfast_cluster::{numbers, small};
-use holdfast_packet::Nanos;
 
 /// The fewest outbound ESP sequence numbers that an SA requests at a time.
 pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
@@ -13,35 +12,20 @@ pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
 const SMALL_PACKETS_MIN: u64 = 8;
 const SMALL_PACKETS_MAX: u64 = 16;
 
-/// A moving average of requests for ESP sequence numbers, or of the numbers requested, per second.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Demand {
-    /// The number of sequence number requests in about the last [`limits::GRANT_DEMAND_MS`].
-    requests: u64,
-    at: Nanos,
+/// Returns how many times the smallest grant is doubled at a rate of `per_s` requests.
+pub(crate) fn doublings(per_s: u64) -> u64 {
+    let excess = per_s.saturating_sub(limits::GRANTS_PER_S_RELAXED);
+    excess.div_ceil(limits::GRANTS_PER_S_PER_DOUBLING).min(limits::GRANT_DOUBLINGS_MAX)
 }
 
-impl Demand {
-    pub(crate) fn add(&mut self, now: Nanos, requests: u64) {
-        *self = Self { requests: self.requests_at(now).saturating_add(requests), at: now };
-    }
-
-    fn requests_at(&self, now: Nanos) -> u64 {
-        let window_us = limits::GRANT_DEMAND_MS * 1_000;
-        let left_us = window_us.saturating_sub(now.since(self.at) / 1_000);
-        self.requests.saturating_mul(left_us) / window_us
-    }
-
-    pub(crate) fn per_s(&self, now: Nanos) -> u64 {
-        self.requests_at(now).saturating_mul(1_000) / limits::GRANT_DEMAND_MS
-    }
-
-    /// Returns how many times the smallest grant of ESP sequence numbers is doubled because the
-    /// rate of requests for such grants is high.
-    pub(crate) fn doublings(&self, now: Nanos) -> u64 {
-        let excess = self.per_s(now).saturating_sub(limits::GRANTS_PER_S_RELAXED);
-        excess.div_ceil(limits::GRANTS_PER_S_PER_DOUBLING).min(limits::GRANT_DOUBLINGS_MAX)
-    }
+/// The batch for which a request for sequence numbers can wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// The SA would run out before the next usual batch is committed.
+    Now,
+    /// The request can wait for a usual batch, but not for the longer one of a busy gateway.
+    Soon,
+    Later,
 }
 
 /// The inputs to the size of one SA's next grant of ESP sequence numbers.
@@ -50,7 +34,7 @@ pub(crate) struct Step {
     /// The SA's rate in packets per second, as its worker measured it.
     pub(crate) rate_pps: u64,
     /// The number of times that the smallest grant of ESP sequence numbers is doubled because the
-    /// rate of requests is high; see [`Demand::doublings`].
+    /// rate of requests is high; see [`doublings`].
     pub(crate) doublings: u64,
     /// The cluster's feature level.
     pub(crate) level: u32,
@@ -65,10 +49,15 @@ impl Step {
         self.rate_pps.max(least).min(most)
     }
 
-    /// Returns whether an SA's sequence numbers that are `left` would run out before the next
-    /// regular batch of requests for more is proposed and committed.
-    pub(crate) fn is_urgent(self, left: u64) -> bool {
-        left <= self.packets(limits::GRANT_URGENT_MS)
+    /// Returns how long the request of an SA that has `left` sequence numbers can wait.
+    pub(crate) fn urgency(self, left: u64) -> Urgency {
+        if left <= self.packets(limits::GRANT_URGENT_MS) {
+            Urgency::Now
+        } else if left <= self.packets(limits::GRANT_SOON_MS) {
+            Urgency::Soon
+        } else {
+            Urgency::Later
+        }
     }
 
     fn packets(self, ms: u64) -> u64 {
@@ -83,7 +72,9 @@ pub(crate) fn saturating_u32(packets: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rate::Rate;
     use holdfast_cluster::level::{ACCESS_RULES, LARGE_GRANTS};
+    use holdfast_packet::Nanos;
 
     fn step(rate_pps: u64, level: u32) -> Step {
         Step { rate_pps, doublings: 0, level }
@@ -102,9 +93,9 @@ mod tests {
     #[test]
     fn sequence_number_reservations_grow_only_while_their_request_rate_is_too_high() {
         let after_a_second_of = |per_s: u64| {
-            let mut demand = Demand::default();
+            let mut demand = Rate::default();
             (1..=500).for_each(|turn| demand.add(Nanos::from_ms(2 * turn), per_s / 500));
-            [1_000, 1_300].map(|ms| demand.doublings(Nanos::from_ms(ms)))
+            [1_000, 1_300].map(|ms| doublings(demand.per_s(Nanos::from_ms(ms))))
         };
         assert_eq!(after_a_second_of(95_000), [0, 0]);
         assert_eq!(after_a_second_of(128_000), [3, 0]);

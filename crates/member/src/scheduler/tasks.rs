@@ -147,7 +147,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         m.exchanges.log_peer_reports(&mut m.ike, &mut m.cx.out, now);
         m.conclude_renewals(now);
     });
-    tasks.watch(Proposing, |m| m.exchanges.proposal_due(), Member::propose_steps);
+    tasks.timer(Proposing, Member::steps_due, Member::propose_steps);
     tasks.timer(
         Granting,
         |m| m.targets.mark_secret_due(&m.cx),
