@@ -262,6 +262,12 @@ impl Ike {
             return self.abandon_initiation(now, keyed.spi, begun, Refusal::ConnectionDisabled);
         }
 
+        // The configuration may have changed while IKE_SA_INIT was being retransmitted.
+        let known = self.settings.connection(&begun.params.connection);
+        if let Some(revised) = known.and_then(|it| it.revised_selectors(&begun.params.selectors)) {
+            begun.params.selectors = revised;
+        }
+
         // The scan is deferred until the IKE_AUTH request is built, so that a forged response
         // cannot trigger it cheaply.
         let (spi, peer) = (keyed.spi, begun.params.peer.ip());

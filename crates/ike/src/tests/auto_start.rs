@@ -87,6 +87,27 @@ fn new_active_node_completes_an_ike_sa_initiation_after_a_failover() {
 }
 
 #[test]
+fn initiation_does_not_request_a_network_that_was_removed_during_its_retransmissions() {
+    let removed = TrafficSelector::host([172, 20, 0, 1].into());
+    for keeps_a_network in [true, false] {
+        let (mut before, mut peer) = (config(), client());
+        before.connections[0].local_ts.retain(|_| keeps_a_network);
+        before.connections[0].local_ts.push(removed);
+        peer.remote_ts.push(removed);
+
+        let mut pair = Pair::new(before, peer, 705);
+        pair.network = Network { loss_percent: 100, ..Network::GOOD };
+        initiate_now(&mut pair);
+        pair.run_ms(1_000);
+
+        pair.gateway.swap_connections(&mut crate::PreparedConnections::new(config().connections));
+        pair.network = Network::GOOD;
+        pair.run_ms(5_000);
+        assert_up(&mut pair);
+    }
+}
+
+#[test]
 fn a_failed_ike_sa_initiation_reports_its_reason() {
     let failure = |pair: &mut Pair| {
         initiate_now(pair);
