@@ -264,7 +264,7 @@ impl Ike {
 
         // The configuration may have changed while IKE_SA_INIT was being retransmitted.
         let known = self.settings.connection(&begun.params.connection);
-        if let Some(revised) = known.and_then(|it| it.revised_selectors(&begun.params.selectors)) {
+        if let Some(revised) = known.and_then(|it| begun.params.revised_selectors(it)) {
             begun.params.selectors = revised;
         }
 

@@ -81,6 +81,19 @@ pub struct InitiateParams {
     pub replaces: Option<IkeSpi>,
 }
 
+impl InitiateParams {
+    /// Returns the traffic selectors to request instead, if the connection has lost a part of these.
+    pub(crate) fn revised_selectors(&self, connection: &Connection) -> Option<Selectors> {
+        if connection.covers(&self.selectors) {
+            return None;
+        }
+
+        // The peer of an earlier IKE SA may be one of many, and has no claim to all of `remote_ts`.
+        let all = || connection.child_selectors().into_iter().find(|_| self.replaces.is_none());
+        connection.configured_part(&self.selectors).or_else(all)
+    }
+}
+
 /// The IKE SAs that we are initiating.
 #[derive(Debug, Default)]
 pub(crate) struct Initiator {

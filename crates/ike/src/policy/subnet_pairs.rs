@@ -161,15 +161,6 @@ impl Connection {
         Some(Selectors { local, remote }).filter(Selectors::share_ip_version)
     }
 
-    /// Returns the traffic selectors to request instead of `planned`, if the configuration has lost a
-    /// part of those.
-    pub(crate) fn revised_selectors(&self, planned: &Selectors) -> Option<Selectors> {
-        if self.covers(planned) {
-            return None;
-        }
-        self.configured_part(planned).or_else(|| self.child_selectors().into_iter().next())
-    }
-
     /// Returns the connection under which a Child SA with the selectors `old` is rekeyed. If the
     /// configuration has lost a part of them, they are allowed all the same, because a rekey must
     /// not narrow them (RFC 7296 section 2.9.2). The workers pass only the configured part.

@@ -108,6 +108,25 @@ fn initiation_does_not_request_a_network_that_was_removed_during_its_retransmiss
 }
 
 #[test]
+fn peer_whose_networks_were_all_removed_is_not_reestablished_with_other_networks() {
+    let mut pair = connected(706);
+    let old = the_ike_sa(&pair);
+    pair.network = Network { loss_percent: 100, ..Network::GOOD };
+    pair.gateway.reestablish(pair.now, old).unwrap();
+    pair.run_ms(1_000);
+
+    let other = TrafficSelector::host([172, 20, 0, 1].into());
+    let mut connections = config().connections;
+    connections[0].remote_ts = vec![other];
+    pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
+    pair.client.edit_connection(|connection| connection.local_ts.push(other));
+
+    pair.network = Network::GOOD;
+    pair.run_ms(5_000);
+    assert!(matches!(outcomes(&mut pair)[..], [Outcome::NotReestablished { .. }]));
+}
+
+#[test]
 fn a_failed_ike_sa_initiation_reports_its_reason() {
     let failure = |pair: &mut Pair| {
         initiate_now(pair);
