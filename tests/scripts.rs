@@ -130,6 +130,8 @@ set -euo pipefail
 . scripts/lib/checks.sh
 check() {
   echo "$mode${HOLDFAST_PACKAGED:+ on packages}" >>target/runs
+  [[ $mode != first || ! -e unable ]] || echo "part: SKIPPED, because it cannot run"
+  [[ $mode != first || ! -e meddling ]] || touch new.rs
   [[ $mode != second || ! -e broken ]]
 }
 mode=$1
@@ -209,6 +211,18 @@ fn release_check_names_failed_and_outdated_checks() {
     assert_eq!(repository.run_all("--list").0, "");
     assert_eq!(repository.run_all("first").0, "first");
     assert_eq!(repository.run_all("--list").1.lines().count(), 1);
+}
+
+#[test]
+fn release_check_records_no_pass_if_a_part_is_skipped_or_the_code_changes_meanwhile() {
+    let repository = Repository::new();
+    repository.commit("touch unable");
+    let (_, open) = repository.run_all("first");
+    assert!(open.lines().any(|it| it.contains("first") && it.contains("it cannot run")), "{open}");
+
+    repository.commit("mv unable meddling");
+    let output = repository.shell("! scripts/test all first; cat tests/check-results.txt");
+    assert!(output.contains("has changed during first") && !output.contains("passed"), "{output}");
 }
 
 #[test]

@@ -60,6 +60,7 @@ missing_need() {
     debian12) [ "$(host_system)" = debian12 ] || echo "it needs Debian 12" ;;
     amd64) [ "$(uname -m)" = x86_64 ] || echo "it needs an x86-64 machine" ;;
     cpu-*) grep -qw "${1#cpu-}" /proc/cpuinfo || echo "the CPU lacks ${1#cpu-}" ;;
+    debian12-or-rustup) [ "$(host_system)" = debian12 ] || missing_need rustup ;;
     rustup | micromamba) command -v "$1" >/dev/null || echo "it needs $1" ;;
     packages | manual) ;;
     *) die "$CHECK_TABLE: $1 is not a known need" ;;
@@ -96,6 +97,11 @@ record_result() {
   echo "$name: $2${4:+, because $4}"
 }
 
+# record_skip ROW REASON: keeps a failure, or a pass for this code, from a machine that could run the check.
+record_skip() {
+  [[ $(state_of "$1") =~ ^(passed|failed) ]] || record_result "$1" skipped 0 "$2"
+}
+
 # state_of ROW: prints `passed` if the check has passed for this code, and otherwise what is known about it.
 state_of() {
   local result code commit day remark
@@ -130,6 +136,14 @@ row_of() {
   die "'$1' is not a check; see ./scripts/test --help, and quote a check that has arguments"
 }
 
+uncommitted_changes() { git status --porcelain -- . ":!$CHECK_RESULTS"; }
+
+# source_state: prints text that differs once any file but the results has changed.
+source_state() {
+  uncommitted_changes
+  git ls-files --stage -- . ":!$CHECK_RESULTS" | sha256sum
+}
+
 # run_check ROW: runs a check in a process of its own and records its result. Sets has_packages after their build.
 run_check() {
   local row=$1 name=${check_names[$1]} need reason='' words status=0 began
@@ -145,8 +159,7 @@ run_check() {
   fi
   [ "$name" != "$PACKAGES_CHECK" ] || has_packages=no
   if [ -n "$reason" ]; then
-    # A pass on a better machine still holds.
-    [ "$(state_of "$row")" = passed ] || record_result "$row" skipped 0 "$reason"
+    record_skip "$row" "$reason"
     return
   fi
 
@@ -159,9 +172,13 @@ run_check() {
   wait "$running_check" || status=$?
   running_check=
 
-  case $status in
-    0) record_result "$row" passed $((SECONDS - began)) ;;
-    124) record_result "$row" failed $((SECONDS - began)) "it took more than $CHECK_MINUTES_MAX minutes" ;;
+  [ "$(source_state)" = "$source_at_start" ] || die "the source tree has changed during $name, so its result does not count"
+  # A check that finds its own needs unmet says so in this form.
+  reason=$(sed -n 's/.*: SKIPPED, because //p' "$log" | tail -n 1)
+  case $status-$reason in
+    0-) record_result "$row" passed $((SECONDS - began)) ;;
+    0-*) record_skip "$row" "$reason" ;;
+    124-*) record_result "$row" failed $((SECONDS - began)) "it took more than $CHECK_MINUTES_MAX minutes" ;;
     *) tail -n 20 "$log"; record_result "$row" failed $((SECONDS - began)) ;;
   esac
   [[ $name != "$PACKAGES_CHECK" || $status != 0 ]] || has_packages=yes
@@ -185,11 +202,11 @@ is_due() {
 # run_all_checks [--missing | --list] [CHECK...]: runs the named checks, or else those that have not passed for this
 # code. With --missing, a pass for earlier code counts too. Fails if any check is still open afterwards.
 run_all_checks() {
-  local option='' rows=() row name open changes has_packages=''
+  local option='' rows=() row name open changes source_at_start has_packages=''
   [[ ! ${1:-} =~ ^--(missing|list)$ ]] || { option=$1; shift; }
   for name; do rows+=("$(row_of "$name")"); done
 
-  changes=$(git status --porcelain -- . ":!$CHECK_RESULTS")
+  changes=$(uncommitted_changes) source_at_start=$(source_state)
   [ -z "$changes" ] || die "a result belongs to committed code; commit or remove these changes:"$'\n'"$changes"
   if [ $# -eq 0 ]; then
     for row in "${!check_names[@]}"; do

@@ -33,13 +33,12 @@ in_system() {
   CARGO_TARGET_DIR=$TARGET scripts/lib/in-root.sh "$directory/root" env CARGO_TARGET_DIR="$directory" "${@:2}"
 }
 
-# mixed_cluster: tests a cluster with members on the oldest and the newest release. The older member runs the daemon that
-# was last built there.
+# mixed_cluster: tests a cluster with members on the oldest and the newest release.
 mixed_cluster() {
   local oldest=${DEBIAN_VERSIONS[0]} other
   other=$(system_directory "$oldest")
-  [ -x "$other/debug/holdfastd" ] ||
-    die "nothing has been built for Debian $oldest: run ./scripts/test systems $oldest ./scripts/demo"
+  # The quickest mode that builds the programs.
+  in_system "$oldest" ./scripts/test layers
   HOLDFAST_OTHER_ROOT=$other/root HOLDFAST_OTHER_DAEMON=$other/debug/holdfastd \
     in_system "${DEBIAN_VERSIONS[-1]}" ./scripts/test mixed --no-capture
 }
