@@ -37,7 +37,7 @@ in_system() {
 mixed_cluster() {
   local oldest=${DEBIAN_VERSIONS[0]} other
   other=$(system_directory "$oldest")
-  # The quickest mode that builds the programs.
+  # This short test also builds the programs.
   in_system "$oldest" ./scripts/test layers
   HOLDFAST_OTHER_ROOT=$other/root HOLDFAST_OTHER_DAEMON=$other/debug/holdfastd \
     in_system "${DEBIAN_VERSIONS[-1]}" ./scripts/test mixed --no-capture

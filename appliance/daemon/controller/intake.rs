@@ -196,8 +196,8 @@ impl Intake {
     /// until the controller polls for it.
     fn await_events<W: Work>(&mut self, work: &mut W, has_taken: bool) {
         let now = work.now();
-        let is_patient = self.event_rate.is_steady(now) && !work.awaits_answer();
-        let interval_us = if is_patient { STEADY_EVENT_POLL_US } else { EVENT_POLL_US };
+        let polls_slowly = self.event_rate.is_steady(now) && !work.awaits_answer();
+        let interval_us = if polls_slowly { STEADY_EVENT_POLL_US } else { EVENT_POLL_US };
 
         self.poll_at = if has_taken {
             let previous = self.last_event_at.replace(now);
