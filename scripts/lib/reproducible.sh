@@ -41,18 +41,18 @@ build_reproducibly() (
   [ -z "${STATIC_DPDK:-}" ] || cp -r "$STATIC_DPDK/static" "$1"
 )
 
-# compare_builds [PACKAGE-OPTION...]: packages HEAD twice, with another directory, umask, time zone and locale.
+# compare_builds [PACKAGE-OPTION...]: packages HEAD here, and in a clone with another umask, time zone and locale.
 compare_builds() {
-  local work=$TARGET/comparison build name mask zone locale
+  local work=$TARGET/comparison
+  [ -z "$(uncommitted_changes)" ] || die "the second build is of the last commit: commit or remove your changes"
   rm -rf "$work"
-  for build in 'first 022 UTC C' 'second 077 JST-9 C.UTF-8'; do
-    read -r name mask zone locale <<<"$build"
-    (
-      umask "$mask"
-      git -c advice.detachedHead=false clone --quiet . "$work/$name-source"
-      env -u CARGO_TARGET_DIR TZ="$zone" LC_ALL="$locale" "$work/$name-source/scripts/package" --output "$work/$name" "$@"
-    )
-  done
+  (umask 022 && TZ=UTC LC_ALL=C scripts/package --output "$work/first" "$@")
+  (
+    umask 077
+    git -c advice.detachedHead=false clone --quiet . "$work/source"
+    env -u CARGO_TARGET_DIR TZ=JST-9 LC_ALL=C.UTF-8 "$work/source/scripts/package" --output "$work/second" "$@"
+  )
+
   diff --recursive "$work"/{first,second} || die "the builds differ; compare the packages in $work with diffoscope"
   say "both builds gave these packages"
   (cd "$work/first" && sha256sum -- *)

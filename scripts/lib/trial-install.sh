@@ -32,15 +32,6 @@ upgrade_from_clone() {
     holdfastd --version | grep "$(git rev-parse --short=12 HEAD)"'
 }
 
-# package_as_clone ROOT OUTPUT: packages the programs for all systems under the version of the clone.
-package_as_clone() (
-  version_there=$(cd "$1$FRESH_CLONE" && package_version)
-  # shellcheck disable=SC2317 # make_packages calls it.
-  package_version() { echo "$version_there"; }
-  # shellcheck disable=SC2154 # use_packaged_programs sets it.
-  make_packages "$programs" "$2"
-)
-
 # try_install [VERSION...]
 try_install() {
   local version work
@@ -54,7 +45,8 @@ try_install() {
     work=$TARGET/installed/$version
     step "Debian $version: installation" install_from_clone "$work/root" "$version"
     step "Debian $version: upgrade" upgrade_from_clone "$work/root"
-    step "Debian $version: full package" package_as_clone "$work/root" "$work"
+    step "Debian $version: full package" package_as "$(cd "$work/root$FRESH_CLONE" && package_version)" "$work"
+    # shellcheck disable=SC2154 # use_packaged_programs sets it.
     step "Debian $version: site" run_sites installed --programs "$programs" --debian "$work"
     rm -rf "$work"
   done

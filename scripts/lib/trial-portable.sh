@@ -31,12 +31,12 @@ oldest_system() {
   ldconfig -r "$root"
 }
 
-# later_packages DIRECTORY: packages the same programs under a later version.
-later_packages() (
-  later=$(package_version).later
+# package_as VERSION DIRECTORY: packages the same programs under another version.
+package_as() (
+  other_version=$1
   # shellcheck disable=SC2317 # make_packages calls it.
-  package_version() { echo "$later"; }
-  make_packages "$programs" "$1"
+  package_version() { echo "$other_version"; }
+  make_packages "$programs" "$2"
 )
 
 # previous_packages DIRECTORY: lets the previous release package its own programs.
@@ -65,7 +65,7 @@ try_portable() {
     rpm)
       site=rpm
       oldest_system "$work"
-      later_packages "$work/new"
+      package_as "$(package_version).later" "$work/new"
       ;;
     *)
       check_debian_version "$1"

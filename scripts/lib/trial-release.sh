@@ -41,6 +41,12 @@ try_release() (
   trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME" "$builder"' EXIT
   gpg --quiet --batch --passphrase '' --quick-generate-key 'Holdfast test' ed25519 sign 1w
   export_key 'Holdfast test' "$builder/key.gpg"
+  # The builder still compiles the programs for arm64.
+  if [ -n "${HOLDFAST_PACKAGED:-}" ]; then
+    mkdir "$builder/programs"
+    cp -r "$HOLDFAST_PACKAGED" "$builder/programs/amd64"
+    set -- --programs ../programs "$@"
+  fi
   as_builder "$builder" ./scripts/release --public-key ../key.gpg --output ../release --skip-tests "$@"
   cp -r "$builder/release" "$work/out/"
   ./scripts/release --key 'Holdfast test' --sign "$work/out/release"
