@@ -110,6 +110,11 @@ impl Replicator {
         self.table.mark(sa).unwrap_or(0)
     }
 
+    /// Returns the number of SAs in this member's table.
+    pub fn mark_count(&self) -> usize {
+        self.table.marks().len()
+    }
+
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()

@@ -32,7 +32,7 @@ use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
 use holdfast_cluster::{MemberId, State};
 use holdfast_crypto::PrfAlgorithm;
-use holdfast_datapath::WorkerEvent;
+use holdfast_datapath::{Retired, WorkerEvent};
 use holdfast_ike::{Ike, IkeCounters};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Config, Recovered, Replica};
@@ -228,6 +228,14 @@ impl Member {
             Input::StorageFailed(reason) => {
                 self.succession.on_storage_failed(&mut self.cx.out, now, reason)
             }
+            // Returned memory starts no task, and can come in long series.
+            Input::Worker {
+                worker,
+                event:
+                    event @ WorkerEvent::Retired(
+                        Retired::Inbound(_) | Retired::Outbound(_) | Retired::Frame(_),
+                    ),
+            } => return self.on_worker(now, worker, event),
             Input::Worker { worker, event } => {
                 let asks_for_numbers =
                     matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::Received { .. });

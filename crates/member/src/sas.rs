@@ -31,6 +31,7 @@ pub(crate) mod volume;
 
 use crate::context::Context;
 use crate::event::MemberEvent;
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use crate::networks::Networks;
@@ -56,7 +57,7 @@ use holdfast_cluster::{
     ChildRecord, Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State,
     StateChange, mutated, numbers,
 };
-use holdfast_datapath::WorkerCommand;
+use holdfast_datapath::{Retired, WorkerCommand};
 use holdfast_ipsec::{SaId, SequenceRange, Spi};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
@@ -79,6 +80,8 @@ pub(crate) struct Sas {
     exemptions: Exemptions,
     /// The SAs to remove from the workers once forwarding tables without them are published.
     removals: BTreeSet<Spi>,
+    /// The SAs that the workers have returned since the member's tasks last ran.
+    retired: Vec<Retired>,
     unknown_spis: UnknownSpis,
     /// Whether this ownership began with a switchover.
     is_planned: bool,
@@ -88,6 +91,19 @@ pub(crate) struct Sas {
 }
 
 impl Sas {
+    /// Keeps an SA that a worker has returned, until [`Self::discard_retired`].
+    pub(crate) fn retire(&mut self, sa: Retired) {
+        self.retired.push(sa);
+    }
+
+    /// Has the returned SAs dropped in the background, because wiping their keys takes time.
+    pub(crate) fn discard_retired(&mut self, cx: &mut Context) {
+        if !self.retired.is_empty() {
+            let sas = std::mem::take(&mut self.retired);
+            cx.out.push(Output::Discard(Discarded::new("SAs of a worker", sas)));
+        }
+    }
+
     /// Notes that a Raft log entry that this owner proposed was applied, or rejected by every
     /// replica.
     pub(crate) fn applied(&mut self, id: ProposalId) {

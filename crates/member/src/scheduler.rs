@@ -171,6 +171,8 @@ impl Member {
     /// Runs the tasks that follow every input, until they have no more work or have had a limited
     /// number of rounds.
     pub(crate) fn run_until_idle(&mut self, now: Nanos) {
+        self.sas.discard_retired(&mut self.cx);
+
         let run = &mut Run { member: self, now };
         tasks::opening(run);
         for round in 0..limits::ROUNDS_PER_CALL_MAX {

@@ -83,9 +83,13 @@ impl Member {
                     self.sas.on_unknown_spi(&mut self.cx, &mut self.ike, now, spi, source);
                 }
             }
-            WorkerEvent::Retired(Retired::Inbound(sa)) if cx.is_owner() && !sas.has(sa.id()) => {
-                self.marks.forget(sa.id())
+            WorkerEvent::Retired(Retired::Inbound(sa)) => {
+                if cx.is_owner() && !sas.has(sa.id()) {
+                    self.marks.forget(sa.id());
+                }
+                sas.retire(Retired::Inbound(sa));
             }
+            WorkerEvent::Retired(sa @ Retired::Outbound(_)) => sas.retire(sa),
             WorkerEvent::Retired(Retired::Resumed(_)) => sas.on_resumed(now, worker),
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}

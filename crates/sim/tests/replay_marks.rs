@@ -4,7 +4,7 @@
 #![allow(clippy::expect_used, reason = "a test reports by panicking")]
 
 use holdfast_cluster::{MemberId, MemberRecord, State, level};
-use holdfast_member::{Member, OperatorRequest, testing};
+use holdfast_member::{Member, OperatorRequest, limits, testing};
 use holdfast_sim::world::{DiskHealth, MarksLink, Peer, Setup, Violation, World};
 use holdfast_sim::{Change, Mutation};
 
@@ -322,4 +322,23 @@ fn crash_at_any_moment_of_the_rise_to_marks_retires_no_keys_and_admits_no_replay
     };
     let used_marks: Vec<bool> = (0..3_000).step_by(250).map(crash_after).collect();
     assert!(used_marks.contains(&false) && used_marks.contains(&true), "{used_marks:?}");
+}
+
+#[test]
+fn every_member_frees_the_marks_of_rekeyed_sas() {
+    const REKEYS: u64 = 40;
+    let (mut world, _) = connected(Setup::default());
+
+    for rekeys in 1..=REKEYS {
+        let now = world.now();
+        world.peers_mut().iter_mut().for_each(|peer| peer.rekey(now));
+        let is_rekeyed = |world: &World| world.peers().iter().all(|it| it.rekeys() >= rekeys);
+        world.run_until(TIMEOUT_MS, is_rekeyed).expect("new SAs");
+        assert_served(&mut world);
+    }
+
+    // The marks of deleted SAs are freed in batches.
+    let marks_max = world.peers().len() + limits::MARKS_FORGOTTEN_TOGETHER;
+    let is_freed = |world: &World| world.nodes().all(|(_, node)| node.mark_count() < marks_max);
+    world.run_until(TIMEOUT_MS, is_freed).expect("freed marks");
 }

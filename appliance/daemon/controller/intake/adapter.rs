@@ -5,15 +5,12 @@ use super::Work;
 use crate::common::clock;
 
 use crate::daemon::controller::{Controller, ControllerError};
-use holdfast_datapath::{PuntClass, Retired, WorkerEvent};
-use holdfast_member::{Discarded, Input};
+use holdfast_datapath::{PuntClass, WorkerEvent};
+use holdfast_member::Input;
 use holdfast_packet::Nanos;
 
 struct Adapter<'a> {
     controller: &'a mut Controller,
-    /// The SAs that the workers no longer use. They are dropped on a background thread, because
-    /// wiping their keys takes time.
-    retired: Vec<Retired>,
     /// Whether a part of a flow table has arrived, which usually leads to a query for the next part.
     has_flows: bool,
 }
@@ -25,13 +22,8 @@ impl Controller {
         &mut self,
     ) -> Result<(), ControllerError> {
         let mut intake = self.intake;
-        let mut adapter = Adapter { controller: self, retired: Vec::new(), has_flows: false };
-        intake.turn(&mut adapter)?;
-        let retired = adapter.retired;
+        intake.turn(&mut Adapter { controller: self, has_flows: false })?;
         self.intake = intake;
-        if !retired.is_empty() {
-            self.parts.storage.discard(Discarded::new("SAs of a worker", retired));
-        }
         Ok(())
     }
 }
@@ -48,17 +40,11 @@ impl Work for Adapter<'_> {
     }
 
     fn event(&mut self, worker: u32) -> Result<bool, ControllerError> {
-        match self.controller.parts.workers.receive(worker) {
-            None => return Ok(false),
-            Some(WorkerEvent::Retired(sa @ (Retired::Inbound(_) | Retired::Outbound(_)))) => {
-                self.retired.push(sa);
-            }
-            Some(WorkerEvent::Retired(Retired::Frame(_))) => {}
-            Some(event) => {
-                self.has_flows |= matches!(event, WorkerEvent::Flows { .. });
-                self.controller.handle(Input::Worker { worker, event })?;
-            }
-        }
+        let Some(event) = self.controller.parts.workers.receive(worker) else { return Ok(false) };
+
+        // The member must get every event, as it does in the simulator.
+        self.has_flows |= matches!(event, WorkerEvent::Flows { .. });
+        self.controller.handle(Input::Worker { worker, event })?;
         Ok(true)
     }
 

@@ -197,6 +197,12 @@ impl Node {
         Ok(node)
     }
 
+    /// Returns the number of SAs of which the node has a replay mark.
+    #[must_use]
+    pub fn mark_count(&self) -> usize {
+        self.marks.mark_count()
+    }
+
     /// Returns the accounting messages that the node sent to the RADIUS server.
     pub fn accounting(&self) -> impl Iterator<Item = &Accounting> {
         self.accounting.iter()

@@ -87,6 +87,10 @@ impl MarkThread {
         Some(replicator.mark(sa))
     }
 
+    pub(super) fn mark_count(&self) -> usize {
+        self.replicator.mark_count()
+    }
+
     pub(super) fn push(&mut self, task: Task) {
         self.tasks.push_back(task);
     }
