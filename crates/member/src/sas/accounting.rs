@@ -8,6 +8,9 @@
 //!
 //! A deleted Child SA is counted before its worker removes it. After a takeover, counting continues
 //! from the last recorded total, so the total never decreases.
+//!
+//! Events are reported in the order in which they occurred. A Stop thus includes the traffic of the
+//! Child SAs that were deleted before it, and precedes the Start of a later session with its address.
 
 use crate::context::Context;
 use crate::io::Output;
@@ -27,19 +30,10 @@ const QUERY_TAG: u64 = 1 << 62;
 /// The RADIUS accounting state of the user sessions since this member became the owner.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    gone: BTreeMap<IkeSpi, DeletedChildren>,
+    /// The traffic of each session's deleted Child SAs.
+    gone: BTreeMap<IkeSpi, Traffic>,
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
-}
-
-/// The deleted Child SAs of one session.
-#[derive(Debug, Default)]
-struct DeletedChildren {
-    traffic: Traffic,
-    /// The number of them whose counters the workers have not yet reported.
-    uncounted: usize,
-    /// The end of the session, which waits for those counters.
-    end: Option<Box<Waiting>>,
 }
 
 /// A RADIUS accounting event that is waiting for the workers' counters.
@@ -84,34 +78,39 @@ impl Accounts {
         now: Nanos,
         event: SessionEvent,
     ) {
-        if event.change == SessionChange::ChildRemoved {
-            self.gone.entry(event.session).or_default().uncounted += 1;
-        }
-
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
-        for spi in &event.children {
-            for worker in spi.workers(cx.config.spi_mask()) {
-                by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
+        if event.change != SessionChange::Started {
+            for spi in &event.children {
+                for worker in spi.workers(cx.config.spi_mask()) {
+                    by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
+                }
             }
         }
-        let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
-        if by_worker.is_empty() || waiting.event.change == SessionChange::Started {
-            return self.conclude_session(cx, engine, now, waiting);
-        }
+
         self.last = self.last.wrapping_add(1) % QUERY_TAG;
         let question = QUERY_TAG | self.last;
+        let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
         self.waiting.insert(question, waiting);
-        // An unresponsive worker must not block accounting forever.
-        let late = match self.waiting.len() > limits::SESSIONS_COUNTED_MAX {
-            true => self.waiting.pop_first(),
-            false => None,
-        };
         for (worker, sas) in by_worker {
             cx.out
                 .command(worker, WorkerCommand::CountSas { request_id: question, sas: sas.into() });
         }
-        if let Some((_, late)) = late {
-            self.conclude_session(cx, engine, now, late);
+
+        self.conclude_counted(cx, engine, now);
+    }
+
+    /// Concludes the oldest events, up to the first one that still lacks a worker's counters.
+    fn conclude_counted(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos) {
+        while let Some((_, oldest)) = self.waiting.first_key_value() {
+            // An unresponsive worker must not block accounting forever.
+            let is_late = self.waiting.len() > limits::SESSIONS_COUNTED_MAX;
+            if oldest.missing > 0 && !is_late {
+                return;
+            }
+
+            if let Some((_, oldest)) = self.waiting.pop_first() {
+                self.conclude_session(cx, engine, now, oldest);
+            }
         }
     }
 
@@ -120,30 +119,15 @@ impl Accounts {
         cx: &mut Context,
         engine: &mut Ike,
         now: Nanos,
-        waiting: Waiting,
+        Waiting { event, counted, .. }: Waiting,
     ) {
         let gone = &mut self.gone;
-        if matches!(waiting.event.change, SessionChange::Ended(_))
-            && let Some(deleted) = gone.get_mut(&waiting.event.session)
-            && deleted.uncounted > 0
-        {
-            deleted.end = Some(Box::new(waiting));
-            return;
-        }
-
-        let Waiting { event, counted, .. } = waiting;
-        let before = gone.get(&event.session).map(|it| it.traffic).unwrap_or_default();
+        let before = gone.get(&event.session).copied().unwrap_or_default();
         let traffic = sum(sum(event.before, before), counted);
         let time_s = u32::try_from(event.time_s).unwrap_or(u32::MAX);
         let status = match event.change {
             SessionChange::ChildRemoved => {
-                let deleted = gone.entry(event.session).or_default();
-                deleted.traffic = sum(before, counted);
-                deleted.uncounted = deleted.uncounted.saturating_sub(1);
-
-                if let Some(end) = deleted.end.take() {
-                    self.conclude_session(cx, engine, now, *end);
-                }
+                gone.insert(event.session, sum(before, counted));
                 return;
             }
             SessionChange::PollDue { is_interim } => {
@@ -194,10 +178,6 @@ impl Sas {
         let Some(waiting) = accounts.waiting.get_mut(&question) else { return };
         waiting.counted = sas.iter().map(of_pair).fold(waiting.counted, sum);
         waiting.missing = waiting.missing.saturating_sub(1);
-        if waiting.missing == 0
-            && let Some(waiting) = accounts.waiting.remove(&question)
-        {
-            self.accounts.conclude_session(cx, engine, now, waiting);
-        }
+        accounts.conclude_counted(cx, engine, now);
     }
 }

@@ -69,3 +69,18 @@ fn radius_stop_has_all_traffic_of_a_session_that_a_reconnecting_device_replaces(
     assert!(matches!(end.status, Status::Stop(_, Cause::LostCarrier)), "{end:?}");
     assert!(end.traffic.packets_in > interim.traffic.packets_in, "{end:?} after {interim:?}");
 }
+
+#[test]
+fn radius_stop_of_a_replaced_session_precedes_the_start_of_its_successor() {
+    let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
+    let mut world = connected(setup);
+
+    let now = world.now();
+    world.peers_mut()[0].forget();
+    world.peers_mut()[0].connect(now);
+    world.run_for_ms(1_000);
+
+    let sent = world.nodes().flat_map(|(_, node)| node.accounting());
+    let sent: Vec<_> = sent.filter(|it| it.user_name == "user0").map(|it| it.status).collect();
+    assert!(matches!(sent[..], [Status::Start, Status::Stop(..), Status::Start]), "{sent:?}");
+}
