@@ -30,13 +30,14 @@ impl ConsentOptions {
         let mut notes: Vec<_> = open.clone().filter_map(warning).collect();
 
         if open.any(Finding::is_hazard) {
-            // Each shard numbers its revisions itself.
+            // Each shard numbers its revisions itself, and refuses `config revert`.
             let shard = status(socket).ok().and_then(|it| it.shard).filter(|it| it.count > 1);
-            let selection = shard.map(|it| format!(" --shard {}", it.number)).unwrap_or_default();
-            notes.push(format!(
-                "the change was made; to undo it, run `holdfast config revert {}{selection}`",
-                done.operation
-            ));
+            let previous = done.operation.saturating_sub(1);
+            let undo = match shard {
+                Some(shard) => format!("rollback {previous} --shard {}", shard.number),
+                None => format!("revert {}", done.operation),
+            };
+            notes.push(format!("the change was made; to undo it, run `holdfast config {undo}`"));
         }
         notes
     }

@@ -342,7 +342,7 @@ fn revert(shards: &Shards, revision: u64, force: bool, trial: &ChangeOptions) ->
         return Err(Fault::of(
             FailureCode::NotApplicable,
             "a revision cannot be reverted in all shards at once, because their histories may differ",
-            "revert it in each shard with --shard, use `holdfast config rollback`, or make the opposite change",
+            "use `holdfast config rollback`, or make the opposite change",
         ));
     }
 

@@ -38,5 +38,5 @@ fn undo_hint_names_the_shard_whose_revision_it_gives() {
     let (directory, _daemon) = serve([ResponseKind::Status(Box::new(status))]);
     let done = Done { operation: 7, plan, ..Done::default() };
     let notes = ConsentOptions::default().notes_after(&directory.path().join("socket"), &done);
-    assert!(notes[1].ends_with("`holdfast config revert 7 --shard 1`"), "{notes:?}");
+    assert!(notes[1].ends_with("`holdfast config rollback 6 --shard 1`"), "{notes:?}");
 }
