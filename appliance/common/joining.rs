@@ -190,7 +190,7 @@ pub(crate) fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Res
     stream.flush()
 }
 
-/// Reads a message that [`send`] wrote, unless it is longer than `bytes_max`.
+/// Reads a message that `send` wrote, unless it is longer than `bytes_max`.
 pub fn receive<T: DeserializeOwned>(stream: &mut impl Read, bytes_max: usize) -> io::Result<T> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;

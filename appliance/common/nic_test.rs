@@ -1,6 +1,6 @@
 //! The messages between `holdfast host test-nic` and `holdfastd`, which alone contains DPDK.
 //!
-//! The daemon reads a [`Plan`] from standard input. It writes each [`Record`] at once, as a line of
+//! The daemon reads a `Plan` from standard input. It writes each `Record` at once, as a line of
 //! JSON, so the report keeps the results up to a driver's crash.
 
 use crate::config::{Dpdk, Hugepages, Port};

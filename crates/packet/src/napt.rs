@@ -72,7 +72,7 @@ impl<'a> Plain<'a> {
     }
 
     /// Sets the addresses and ports to those of `flow`, and updates both checksums. Like
-    /// [`corrected`], it adds words as they are in memory.
+    /// `corrected`, it adds words as they are in memory.
     #[inline(always)]
     pub fn set_flow(&mut self, flow: PackedFlow) {
         let ([old_addresses, old_ports], [addresses, ports]) = (self.flow().words(), flow.words());

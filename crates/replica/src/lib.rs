@@ -67,7 +67,7 @@
 //! # Guarantees
 //!
 //! * Two members never hold a lease at the same time. See [`lease`] for the proof.
-//! * A follower acknowledges entries only after it has stored them. See [`ready`].
+//! * A follower acknowledges entries only after it has stored them. See `ready.rs`.
 //! * Only the leader proposes. Proposals are never forwarded, so they are never duplicated.
 //! * Membership changes one step at a time by joint consensus, and a new member starts as a learner
 //!   (see the `members` module). [`Output::MembersChanged`] lists the members to connect to.
