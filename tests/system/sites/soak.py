@@ -3,6 +3,7 @@
 No process restarts, because that would hide a leak. A failover therefore cuts the owner's cable instead of its power.
 """
 
+import ctypes
 import os
 import re
 import shutil
@@ -30,9 +31,11 @@ TRAVELLERS = [f"traveller{day}" for day in range(WORKING_DAYS)]
 HOURS_PER_SESSION = 4
 UNITS = ["holdfastd", "holdfast-guardian", "holdfast-exporter"]
 # An ended session's ports rest for two minutes, which are four days here. One address would run out of ports.
+# A new owner starts that time again, so a week must last longer than two minutes.
 NAT_ADDRESSES = f'[nat]\naddresses = ["{lan.FLOATING}", "10.0.1.101", "10.0.1.102"]'
 METRICS = "http://127.0.0.1:9179/metrics"
 ASLEEP = "table ip asleep { chain out { type filter hook output priority 0; udp dport { 500, 4500 } drop; }; }"
+PR_SET_THP_DISABLE = 41
 
 
 class Staff:
@@ -112,7 +115,14 @@ def add_devices(lab: Gateway, name: str, address: str, users: list[str]) -> Clie
     return client
 
 
+def disable_transparent_hugepages() -> None:
+    """Applies to all processes that this one starts. Their heaps would grow in steps of 2 MiB, which hide a slow leak."""
+    arguments = [ctypes.c_ulong(it) for it in (1, 0, 0, 0)]
+    expect(ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, *arguments) == 0, "cannot disable transparent hugepages")
+
+
 def build(site: Site, manual: Manual) -> Gateway:
+    disable_transparent_hugepages()
     lab = lan.build(site, manual)
     lan.grow(lab)
 
@@ -192,8 +202,8 @@ def office_life(lab: Gateway) -> None:
     processes = [process_ids(it) for it in lab.machines]
     days: list[Usage] = []
 
-    began = time.monotonic()
     for day in range(WORKING_DAYS):
+        began = time.monotonic()
         staff.log_in()
         administer(lab, day)
         strays.visit(day)
@@ -212,7 +222,7 @@ def office_life(lab: Gateway) -> None:
         days.append({key: value for it in lab.machines for key, value in measure(it).items()})
 
         say(f"  Day {day + 1}: {staff.logins} logins, {staff.rekeys} rekeys; {' '.join(map(str, days[-1].values()))}")
-        time.sleep(max(0, began + (day + 1) * DAY_S - time.monotonic()))
+        time.sleep(max(0, began + DAY_S - time.monotonic()))
 
     lab.end_downloads()
     expect_flat({"with failovers": days[WARM_UP_DAYS:CALM_FROM_DAY], "with one owner": days[CALM_FROM_DAY:]})
