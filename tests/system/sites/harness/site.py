@@ -272,10 +272,12 @@ class Site:
         for name in [*PROGRAMS, *(it.name for it in programs.glob("holdfast-web"))]:
             shutil.copy(programs / name, self.programs(version))
             (tree / "usr/local/bin" / name).symlink_to(self.programs(version) / name)
-        # `holdfast cluster upgrade` compares the package's version with the daemon's.
+        # `holdfast cluster upgrade` compares the package's version and commit with the daemon's.
         reported = subprocess.check_output([programs / "holdfast", "--version"], text=True)
+        _, number, build = reported.split(maxsplit=2)
+        commit = "".join(filter(str.isalnum, build))
         (tree / "DEBIAN/control").write_text(
-            f"Package: holdfast\nVersion: {reported.split()[1]}\nArchitecture: amd64\n"
+            f"Package: holdfast\nVersion: {number}+{commit}\nArchitecture: amd64\n"
             "Maintainer: Holdfast\nDescription: The programs under test\n"
         )
         shell(f"dpkg-deb --build {tree} {self.package(version)} >/dev/null")
