@@ -8,7 +8,7 @@ CLIENT_PACKAGES=(libreswan openiked charon-cmd network-manager-strongswan)
 # named by the rows that miss it.
 unpack_clients() {
   local folder=$TARGET/clients archives=$TARGET/clients-archives state package top
-  export HOLDFAST_CLIENTS=$folder
+  export HOLDFAST_CLIENT_PACKAGES=$folder
   has_apt || { say "the tests of VPN clients need these programs unpacked in $folder: ${CLIENT_PACKAGES[*]}"; return; }
   state="${CLIENT_PACKAGES[*]} $(dpkg-query -W -f '${Version}' libstrongswan)"
   [ "$(cat "$folder/unpacked" 2>/dev/null)" != "$state" ] || return 0

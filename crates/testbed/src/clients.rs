@@ -73,11 +73,11 @@ pub struct Options {
 
 impl Options {
     /// Creates options for the interoperability test cases in `only`. Client packages are expected
-    /// in `HOLDFAST_CLIENTS`, which the scripts set, or else in the `clients` directory next to the
-    /// directory of the binaries.
+    /// in `HOLDFAST_CLIENT_PACKAGES`, which the scripts set, or else in the `clients` directory
+    /// next to the directory of the binaries.
     pub fn new(programs: Programs, only: Vec<String>) -> Self {
         let builds = programs.holdfastd.parent().and_then(Path::parent).unwrap_or(Path::new(".."));
-        let packages = std::env::var_os("HOLDFAST_CLIENTS")
+        let packages = std::env::var_os("HOLDFAST_CLIENT_PACKAGES")
             .map_or_else(|| builds.join("clients"), PathBuf::from);
         Self { programs, packages, only }
     }

@@ -224,6 +224,9 @@ impl Topology {
         nat: Option<Ipv4Addr>,
     ) -> Result<Namespace, TestbedError> {
         let (end, mac) = (format!("{name}-out"), [0x02, 0x68, 0x66, 0x02, 0x99, 0x02]);
+        // An earlier guest of this name keeps its link until the kernel has freed its namespace.
+        let _ = self.bridges.ip_batch(&format!("link delete {end}\n"));
+
         let namespace = Namespace::create(&format!("{}{name}", self.prefix()))?;
         let mut batch = self.link("outside", mac, &end);
         let _ = writeln!(batch, "tuntap add {tap} mode tap\nlink set {tap} up");
