@@ -49,13 +49,13 @@ def missing_driver(lab: Gateway) -> None:
     state = "dpkg-query --status holdfast; holdfastd --version; systemctl show --property=MainPID holdfastd"
     before, original = vm2.run(state), vm2.file(CONFIG).read_text()
     vm2.add_options(CONFIG, '[dpdk]\ndevices = ["net_pcap0,iface=lo"]')
-    vm1.start(UPGRADE).finish((1,), UPGRADE_TIMEOUT_S)
-    # The previous release's command shows only apt's own error.
-    reason = "no DPDK driver for the device net_pcap0"
-    vm2.run(f"grep '{reason}' /var/log/apt/term.log")
     vm1.run("dpkg-deb --extract holdfast_*.deb new")
-    refusal = vm1.start(UPGRADE.replace("./holdfast", "new/usr/bin/holdfast", 1)).finish((1,), UPGRADE_TIMEOUT_S)
-    expect(reason in refusal, f"the refusal does not name the device:\n{refusal}")
+
+    reason = "no DPDK driver for the device net_pcap0"
+    for program in "./holdfast", "new/usr/bin/holdfast":
+        refusal = vm1.start(UPGRADE.replace("./holdfast", program, 1)).finish((1,), UPGRADE_TIMEOUT_S)
+        expect(reason in refusal, f"the refusal of {program} does not name the device:\n{refusal}")
+
     expect(vm2.run(state) == before, "the refused package has changed the member")
     vm2.file(CONFIG).write_text(original)
     lab.expect_service(FLOATING)
