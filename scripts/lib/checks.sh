@@ -206,7 +206,8 @@ run_all_checks() {
   [[ ! ${1:-} =~ ^--(missing|list)$ ]] || { option=$1; shift; }
   for name; do rows+=("$(row_of "$name")"); done
 
-  changes=$(uncommitted_changes) source_at_start=$(source_state)
+  changes=$(uncommitted_changes)
+  source_at_start=$(source_state)
   [ -z "$changes" ] || die "a result belongs to committed code; commit or remove these changes:"$'\n'"$changes"
   if [ $# -eq 0 ]; then
     for row in "${!check_names[@]}"; do

@@ -32,8 +32,8 @@ unpack_clients() {
 fetch_clients() {
   local archives=$1 package status=0
   for package in "${CLIENT_PACKAGES[@]}"; do
-    apt-get -q -y install --download-only --no-install-recommends -o APT::Sandbox::User=root \
-      -o Dir::Cache::archives="$archives" "$package" </dev/null >/dev/null || status=1
+    apt_install --download-only -o APT::Sandbox::User=root -o Dir::Cache::archives="$archives" "$package" >/dev/null ||
+      status=1
   done
   return "$status"
 }
