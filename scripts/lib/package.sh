@@ -120,7 +120,7 @@ make_packages_in_system() {
   [ -z "$programs" ] || cp "${PACKAGED_PROGRAMS[@]/#/$programs/}" "$work"
   [[ -z $programs || ! -d $programs/static ]] || cp -r "$programs/static" "$work"
   in_system "$version" ./scripts/package --output "$work" --arch "${@:4}" ${programs:+--programs "$work"} |
-    sed -E '/^\/.*\.(deb|rpm)$/d'
+    sed --unbuffered -E '/^\/.*\.(deb|rpm)$/d'
   if [ -z "$programs" ]; then
     rm -rf "$TARGET/programs/$4"
     mkdir -p "$TARGET/programs"
