@@ -61,9 +61,14 @@ One AES-128-GCM tunnel with packets of 1420 bytes, without loss |
 """
 
 
+def place(commit: str, cpu: str) -> str:
+    count, model = re.sub(r"[(](R|TM)[)]", "", cpu).split(" x ", 1)
+    return f"commit {commit} on {count} cores ({model})"
+
+
 def main() -> None:
     rows = table()
-    places = [f"commit {commit} on {re.sub(r'[(](R|TM)[)]', '', cpu)}" for commit, cpu in sorted(origins)]
+    places = [place(commit, cpu) for commit, cpu in sorted(origins)]
     readme = ROOT / "README.md"
     before, rest = readme.read_text().split(BEGIN)
     text = f"{rows}\nMeasured at {', and at '.join(places)}.\n"
