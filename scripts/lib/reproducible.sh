@@ -43,8 +43,9 @@ build_reproducibly() (
 
 # compare_builds [PACKAGE-OPTION...]: packages HEAD here, and in a clone with another umask, time zone and locale.
 compare_builds() {
-  local work=$TARGET/comparison
-  [ -z "$(uncommitted_changes)" ] || die "the second build is of the last commit: commit or remove your changes"
+  local work=$TARGET/comparison changes
+  changes=$(uncommitted_changes)
+  [ -z "$changes" ] || die "the second build is of the last commit: commit or remove your changes"
   rm -rf "$work"
   (umask 022 && TZ=UTC LC_ALL=C scripts/package --output "$work/first" "$@")
   (
