@@ -279,7 +279,7 @@ impl Member {
         self.cx.out.push(self.speaker.abandon());
         self.initiator.end_ownership(&mut self.cx.out);
         self.disconnects.end_ownership();
-        self.sas.end_ownership(&mut self.cx, &mut self.ike);
+        self.sas.end_ownership(&mut self.cx, &mut self.ike, now);
         self.networks.stop_announcing();
         self.nat.end_ownership(&self.cx, &mut self.tables.nat);
         self.targets.end_ownership();

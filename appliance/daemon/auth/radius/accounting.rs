@@ -3,11 +3,16 @@
 //! The servers may be unreachable for hours. A session's Start and Stop records are then kept, but
 //! only its latest interim update. Late records carry their delay in Acct-Delay-Time. The queue is
 //! lost when the process exits.
+//!
+//! The records of one leased address are sent one at a time, so that a lost datagram does not put a
+//! session's Stop after its successor's Start. A record that all servers have left unanswered no
+//! longer holds back the later ones, because a server may refuse that record for ever.
 
 use crate::common::log;
 use holdfast_eap::radius::{Accounting, Status};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The first ticket (request ID) for RADIUS accounting. Other requests use IKE SPIs as tickets,
 /// which rarely fall in this range.
@@ -29,7 +34,12 @@ pub(super) struct AccountingQueue {
     messages: BTreeMap<u64, Message>,
     /// The accounting records that wait to be sent, by due time.
     due: BTreeSet<(Nanos, u64)>,
-    /// The queued RADIUS Interim-Update of each session, by session ID.
+    /// The records whose first attempt has not ended, by [`subject`]. Only the oldest of each
+    /// subject may be sent.
+    untried: BTreeSet<(String, u64)>,
+    /// The records that are sent and not yet answered.
+    outstanding: BTreeSet<u64>,
+    /// The RADIUS Interim-Update of each session that no later record supersedes, by session ID.
     interims: BTreeMap<String, u64>,
 }
 
@@ -44,28 +54,62 @@ const fn is_interim(accounting: &Accounting) -> bool {
     matches!(accounting.status, Status::Interim(_))
 }
 
+/// Returns the leased address of a record, or else its session ID.
+fn subject(accounting: &Accounting) -> String {
+    let address = accounting.address.map(IpAddr::V4).or(accounting.address_v6.map(IpAddr::V6));
+    address.map_or_else(|| accounting.session_id.clone(), |address| address.to_string())
+}
+
 impl AccountingQueue {
     /// Queues a RADIUS accounting record for sending.
     pub(super) fn push(&mut self, now: Nanos, accounting: Accounting) {
         let session = accounting.session_id.clone();
-        // A new record supersedes the session's waiting interim update.
+        // A new record supersedes the session's interim update.
         if let Some(older) = self.interims.remove(&session)
-            && let Some(older) = self.messages.remove(&older).map(|it| (it.due, older))
+            && !self.outstanding.contains(&older)
         {
-            self.due.remove(&older);
+            self.remove(older);
         }
+
         if self.messages.len() >= MESSAGES_MAX {
             log::warn!(event = "radius", %session, "dropped a RADIUS accounting record because {MESSAGES_MAX} \
                 records are already queued; check that the accounting servers respond");
             return;
         }
+
         self.last = self.last.wrapping_add(1);
         let ticket = FIRST_TICKET | self.last;
         if is_interim(&accounting) {
             self.interims.insert(session, ticket);
         }
+
+        let subject = subject(&accounting);
         self.messages.insert(ticket, Message { accounting, since: now, due: now });
-        self.due.insert((now, ticket));
+        self.untried.insert((subject.clone(), ticket));
+        self.release_oldest(subject);
+    }
+
+    /// Takes a record out of the queue, so that it holds back no later one.
+    fn remove(&mut self, ticket: u64) -> Option<Message> {
+        let message = self.messages.remove(&ticket)?;
+        self.due.remove(&(message.due, ticket));
+        self.outstanding.remove(&ticket);
+
+        let place = (subject(&message.accounting), ticket);
+        self.untried.remove(&place);
+        self.release_oldest(place.0);
+        Some(message)
+    }
+
+    /// Lets the oldest untried record of a subject be sent.
+    fn release_oldest(&mut self, subject: String) {
+        let oldest = self.untried.range((subject.clone(), 0)..=(subject, u64::MAX)).next();
+        if let Some((_, ticket)) = oldest
+            && !self.outstanding.contains(ticket)
+            && let Some(message) = self.messages.get(ticket)
+        {
+            self.due.insert((message.due, *ticket));
+        }
     }
 
     /// Returns whether the request ID `ticket` belongs to a RADIUS accounting record.
@@ -78,26 +122,27 @@ impl AccountingQueue {
         let (_, ticket) =
             self.due().filter(|due| *due <= now).and_then(|_| self.due.pop_first())?;
         let message = self.messages.get(&ticket)?;
-        if is_interim(&message.accounting) {
-            self.interims.remove(&message.accounting.session_id);
-        }
+        self.outstanding.insert(ticket);
+
         let delay_s = u32::try_from(now.ms_since(message.since) / 1_000).unwrap_or(u32::MAX);
         Some((ticket, Accounting { delay_s, ..message.accounting.clone() }))
     }
 
-    /// Removes a RADIUS accounting record if it was acknowledged (`is_noted`), and otherwise
-    /// schedules a retry.
+    /// Removes a RADIUS accounting record if it was acknowledged (`is_noted`) or superseded, and
+    /// otherwise schedules a retry.
     pub(super) fn answered(&mut self, now: Nanos, ticket: u64, is_noted: bool) {
-        let Some(mut message) = self.messages.remove(&ticket) else { return };
+        let Some(mut message) = self.remove(ticket) else { return };
         let session = &message.accounting.session_id;
-        // A newer interim update was queued in the meantime.
-        let is_outdated = is_interim(&message.accounting) && self.interims.contains_key(session);
-        if is_noted || is_outdated {
+        let is_latest_interim = self.interims.get(session) == Some(&ticket);
+        if is_noted && is_latest_interim {
+            self.interims.remove(session);
+        }
+
+        let is_superseded = is_interim(&message.accounting) && !is_latest_interim;
+        if is_noted || is_superseded {
             return;
         }
-        if is_interim(&message.accounting) {
-            self.interims.insert(session.clone(), ticket);
-        }
+
         message.due = now.plus_ms(RETRY_DELAY_MS);
         self.due.insert((message.due, ticket));
         self.messages.insert(ticket, message);
@@ -105,8 +150,7 @@ impl AccountingQueue {
 
     /// Returns the time at which the next RADIUS accounting record can be sent.
     pub(super) fn due(&self) -> Option<Nanos> {
-        let in_progress = self.messages.len().saturating_sub(self.due.len());
-        self.due.first().map(|(due, _)| *due).filter(|_| in_progress < OUTSTANDING_MAX)
+        self.due.first().map(|(due, _)| *due).filter(|_| self.outstanding.len() < OUTSTANDING_MAX)
     }
 }
 
@@ -133,6 +177,16 @@ mod tests {
         std::iter::from_fn(|| accounting.next_due(Nanos::from_secs(s))).collect()
     }
 
+    fn sessions(sent: &[(u64, Accounting)]) -> Vec<&str> {
+        sent.iter().map(|(_, it)| it.session_id.as_str()).collect()
+    }
+
+    fn assert_empty(queue: &AccountingQueue) {
+        let AccountingQueue { last: _, messages, due, untried, outstanding, interims } = queue;
+        let lengths = [messages.len(), due.len(), untried.len(), outstanding.len(), interims.len()];
+        assert_eq!(lengths, [0; 5], "{queue:?}");
+    }
+
     #[test]
     fn radius_accounting_records_report_their_queueing_delay_and_replace_older_interim_updates() {
         let mut queue = AccountingQueue::default();
@@ -140,11 +194,12 @@ mod tests {
         for (s, interim_s) in [(10, 10), (20, 20)] {
             queue.push(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
         }
-        let first = sent(&mut queue, 20);
+        let mut first = sent(&mut queue, 20);
+        assert!(queue.contains(first[0].0) && !queue.contains(1) && queue.due().is_none());
+        queue.answered(Nanos::from_secs(20), first[0].0, true);
+        first.extend(sent(&mut queue, 20));
         let reported: Vec<_> = first.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
         assert_eq!(reported, [(Status::Start, 20), (Status::Interim(20), 0)]);
-        assert!(queue.contains(first[0].0) && !queue.contains(1) && queue.due().is_none());
-        queue.answered(Nanos::from_secs(28), first[0].0, true);
         // The Stop record supersedes the unanswered interim update, which is not sent again.
         let end = Status::Stop(25, Cause::UserRequest);
         queue.answered(Nanos::from_secs(28), first[1].0, false);
@@ -153,7 +208,43 @@ mod tests {
         let reported: Vec<_> = last.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
         assert_eq!(reported, [(end, 31)]);
         queue.answered(Nanos::from_secs(61), last[0].0, true);
-        assert!(queue.messages.is_empty() && queue.due.is_empty() && queue.interims.is_empty());
+        assert_empty(&queue);
+    }
+
+    #[test]
+    fn radius_accounting_record_waits_for_one_attempt_of_the_previous_record_of_its_address() {
+        let stop = Status::Stop(5, Cause::LostCarrier);
+        let records = [("old", 1, stop), ("new", 1, Status::Start), ("other", 2, Status::Start)];
+        for is_noted in [true, false] {
+            let mut queue = AccountingQueue::default();
+            for (session, host, status) in records {
+                let address = Some([10, 77, 0, host].into());
+                queue.push(Nanos::ZERO, Accounting { address, ..accounting(session, status) });
+            }
+
+            let first = sent(&mut queue, 0);
+            assert_eq!(sessions(&first), ["old", "other"]);
+
+            queue.answered(Nanos::from_secs(8), first[0].0, is_noted);
+            assert_eq!(sessions(&sent(&mut queue, 8)), ["new"]);
+            assert_eq!(sent(&mut queue, 38).len(), usize::from(!is_noted));
+        }
+    }
+
+    #[test]
+    fn outstanding_interim_update_is_not_repeated_after_the_stop_of_its_session() {
+        let mut queue = AccountingQueue::default();
+        queue.push(Nanos::ZERO, accounting("a", Status::Interim(10)));
+        let interim = sent(&mut queue, 0);
+
+        let stop = Status::Stop(11, Cause::UserRequest);
+        queue.push(Nanos::from_secs(1), accounting("a", stop));
+        queue.answered(Nanos::from_secs(8), interim[0].0, false);
+
+        let last = sent(&mut queue, 60);
+        assert_eq!(last.iter().map(|(_, it)| it.status).collect::<Vec<_>>(), [stop]);
+        queue.answered(Nanos::from_secs(60), last[0].0, true);
+        assert_empty(&queue);
     }
 
     #[test]

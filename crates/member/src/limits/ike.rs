@@ -81,3 +81,6 @@ pub const LEVEL_TIMEOUT_MS: u64 = 3_000;
 /// The maximum number of user sessions waiting for traffic counters. Workers answer within a
 /// millisecond or not at all.
 pub const SESSIONS_COUNTED_MAX: usize = 4_096;
+
+/// The longest wait of a RADIUS accounting event for the workers' traffic counters.
+pub const SESSION_COUNT_TIMEOUT_MS: u64 = 1_000;

@@ -30,10 +30,18 @@ const QUERY_TAG: u64 = 1 << 62;
 /// The RADIUS accounting state of the user sessions since this member became the owner.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    /// The traffic of each session's deleted Child SAs.
-    gone: BTreeMap<IkeSpi, Traffic>,
+    totals: BTreeMap<IkeSpi, Totals>,
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
+}
+
+/// The traffic of one session.
+#[derive(Debug, Default)]
+struct Totals {
+    /// The traffic of the deleted Child SAs.
+    gone: Traffic,
+    /// The highest total so far, which is reported again if a worker's counters are missing.
+    highest: Traffic,
 }
 
 /// A RADIUS accounting event that is waiting for the workers' counters.
@@ -44,6 +52,8 @@ struct Waiting {
     /// accounting.
     missing: usize,
     counted: Traffic,
+    /// The end of the wait, so that a stalled worker does not hold back the later events.
+    deadline: Nanos,
 }
 
 /// Returns whether a query ID belongs to an accounting query.
@@ -57,6 +67,15 @@ fn sum(one: Traffic, other: Traffic) -> Traffic {
         octets_out: one.octets_out.saturating_add(other.octets_out),
         packets_in: one.packets_in.saturating_add(other.packets_in),
         packets_out: one.packets_out.saturating_add(other.packets_out),
+    }
+}
+
+fn max(one: Traffic, other: Traffic) -> Traffic {
+    Traffic {
+        octets_in: one.octets_in.max(other.octets_in),
+        octets_out: one.octets_out.max(other.octets_out),
+        packets_in: one.packets_in.max(other.packets_in),
+        packets_out: one.packets_out.max(other.packets_out),
     }
 }
 
@@ -89,7 +108,9 @@ impl Accounts {
 
         self.last = self.last.wrapping_add(1) % QUERY_TAG;
         let question = QUERY_TAG | self.last;
-        let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
+        let deadline = now.plus_ms(limits::SESSION_COUNT_TIMEOUT_MS);
+        let waiting =
+            Waiting { event, missing: by_worker.len(), counted: Traffic::default(), deadline };
         self.waiting.insert(question, waiting);
         for (worker, sas) in by_worker {
             cx.out
@@ -99,12 +120,11 @@ impl Accounts {
         self.conclude_counted(cx, engine, now);
     }
 
-    /// Concludes the oldest events, up to the first one that still lacks a worker's counters.
+    /// Concludes the oldest events, up to the first one that still waits for a worker's counters.
     fn conclude_counted(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos) {
         while let Some((_, oldest)) = self.waiting.first_key_value() {
-            // An unresponsive worker must not block accounting forever.
-            let is_late = self.waiting.len() > limits::SESSIONS_COUNTED_MAX;
-            if oldest.missing > 0 && !is_late {
+            let is_full = self.waiting.len() > limits::SESSIONS_COUNTED_MAX;
+            if oldest.missing > 0 && now < oldest.deadline && !is_full {
                 return;
             }
 
@@ -114,24 +134,35 @@ impl Accounts {
         }
     }
 
+    /// Concludes all events with the counters so far, because no other member will report them.
+    pub(super) fn conclude_all(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos) {
+        for waiting in std::mem::take(&mut self.waiting).into_values() {
+            self.conclude_session(cx, engine, now, waiting);
+        }
+    }
+
     fn conclude_session(
         &mut self,
         cx: &mut Context,
         engine: &mut Ike,
         now: Nanos,
-        Waiting { event, counted, .. }: Waiting,
+        Waiting { event, missing, counted, .. }: Waiting,
     ) {
-        let gone = &mut self.gone;
-        let before = gone.get(&event.session).copied().unwrap_or_default();
-        let traffic = sum(sum(event.before, before), counted);
+        let totals = self.totals.entry(event.session).or_default();
+        let total = sum(sum(event.before, totals.gone), counted);
+        totals.highest = max(totals.highest, total);
+
+        let traffic = totals.highest;
         let time_s = u32::try_from(event.time_s).unwrap_or(u32::MAX);
         let status = match event.change {
             SessionChange::ChildRemoved => {
-                gone.insert(event.session, sum(before, counted));
+                totals.gone = sum(totals.gone, counted);
                 return;
             }
+            // Without all counters, a busy session could appear idle.
+            SessionChange::PollDue { .. } if missing > 0 => return,
             SessionChange::PollDue { is_interim } => {
-                engine.report_traffic(now, event.ike, traffic, is_interim);
+                engine.report_traffic(now, event.ike, total, is_interim);
                 if !is_interim {
                     return;
                 }
@@ -139,7 +170,7 @@ impl Accounts {
             }
             SessionChange::Started => Status::Start,
             SessionChange::Ended(cause) => {
-                gone.remove(&event.session);
+                self.totals.remove(&event.session);
                 Status::Stop(time_s, cause)
             }
         };
@@ -165,6 +196,16 @@ impl Accounts {
 }
 
 impl Sas {
+    /// Returns the time at which the oldest accounting event stops waiting for the workers.
+    pub(crate) fn accounting_due(&self) -> Option<Nanos> {
+        self.accounts.waiting.values().next().map(|oldest| oldest.deadline)
+    }
+
+    /// Concludes the accounting events whose wait has ended.
+    pub(crate) fn advance_accounting(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos) {
+        self.accounts.conclude_counted(cx, engine, now);
+    }
+
     /// Handles a worker's counters for some of a session's Child SAs.
     pub(crate) fn on_session_counted(
         &mut self,

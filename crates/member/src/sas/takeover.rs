@@ -235,7 +235,8 @@ impl Sas {
     }
 
     /// Makes the workers' SAs dormant, because this member is no longer the owner.
-    pub(crate) fn end_ownership(&mut self, cx: &mut Context, engine: &mut Ike) {
+    pub(crate) fn end_ownership(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos) {
+        self.accounts.conclude_all(cx, engine, now);
         self.installed.end_ownership(cx);
         self.removals.clear();
         self.discard_sas(engine, &mut cx.out);

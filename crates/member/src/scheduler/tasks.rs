@@ -25,6 +25,11 @@ pub(super) fn timers(tasks: &mut impl Tasks) {
         |m, _| m.sas.continue_resumption(&mut m.cx),
     );
     tasks.timer(IkeServes, |m| m.ike.poll_timeout(), |m, now| m.ike.handle_timeout(now));
+    tasks.timer(
+        Owner,
+        |m| m.sas.accounting_due(),
+        |m, now| m.sas.advance_accounting(&mut m.cx, &mut m.ike, now),
+    );
     tasks.timer(Active, |m| Some(m.networks.measurements_due()), Member::measure);
     tasks.timer(
         Active,

@@ -84,3 +84,31 @@ fn radius_stop_of_a_replaced_session_precedes_the_start_of_its_successor() {
     let sent: Vec<_> = sent.filter(|it| it.user_name == "user0").map(|it| it.status).collect();
     assert!(matches!(sent[..], [Status::Start, Status::Stop(..), Status::Start]), "{sent:?}");
 }
+
+#[test]
+fn radius_stop_is_sent_with_the_last_known_traffic_if_a_worker_stalls() {
+    const USERS: [&str; 4] = ["user0", "user1", "user2", "user3"];
+
+    // With three members, the owner hands over before the wait for the worker has ended.
+    for members in [1, 3] {
+        let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
+        let mut world = connected(Setup { members, peers: 4, ..setup });
+        world.run_for_ms(u64::from(INTERIM_S) * 1_500);
+        let latest = |world: &World| USERS.map(|it| accounting_messages(world, it).pop().unwrap());
+        let interims = latest(&world);
+
+        let at = owner(&world);
+        world.stall_worker(at, 1, true);
+        let selection = ChangeSas { connection: "users".into(), ..Default::default() };
+        ask(&mut world, at, OperatorRequest::change_sas(SaChange::Close, selection));
+        world.run_for_ms(2_000);
+
+        let mut uncounted = 0;
+        for (interim, end) in interims.iter().zip(latest(&world)) {
+            assert!(matches!(end.status, Status::Stop(..)), "{members} members: {end:?}");
+            assert!(end.traffic.packets_in >= interim.traffic.packets_in.max(1), "{end:?}");
+            uncounted += usize::from(end.traffic == interim.traffic);
+        }
+        assert!(uncounted > 0, "{members} members: no session was on the stalled worker");
+    }
+}
