@@ -54,7 +54,7 @@ const fn is_interim(accounting: &Accounting) -> bool {
     matches!(accounting.status, Status::Interim(_))
 }
 
-/// Returns the leased address of a record, or else its session ID.
+/// Returns a record's leased IPv4 address, or else its IPv6 address, or else its session ID.
 fn subject(accounting: &Accounting) -> String {
     let address = accounting.address.map(IpAddr::V4).or(accounting.address_v6.map(IpAddr::V6));
     address.map_or_else(|| accounting.session_id.clone(), |address| address.to_string())

@@ -245,11 +245,15 @@ impl IkeSa {
     /// uses the same path, no response can be expected, so the old SA is discarded at once.
     pub(crate) fn close_replaced(mut self: Box<Self>, cx: &mut SaContext<'_>, new: Path) {
         self.remove_children(cx.out, cx.sas);
+
+        // The user has reconnected, and was no longer heard on this IKE SA. The accounting Stop must
+        // name the leased address, and precede the Start of the session that gets that address.
+        self.ends_because(Cause::LostCarrier);
+        self.end_session(cx);
         cx.sas.end_lease(&mut self);
+
         // Applied in `Ike::flush`. Code must not read an initiation before that flush.
         cx.out.step.needs_no_replacement.push(self.local_spi);
-        // The user has reconnected, and was no longer heard on this IKE SA.
-        self.ends_because(Cause::LostCarrier);
         self.note_end(EndReason::Replaced);
         self.start_closing();
         self.start_next(cx);

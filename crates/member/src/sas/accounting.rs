@@ -33,6 +33,8 @@ pub(crate) struct Accounts {
     totals: BTreeMap<IkeSpi, Totals>,
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
+    /// The session of each query about a deleted Child SA that a worker did not answer in time.
+    overdue: BTreeMap<u64, IkeSpi>,
 }
 
 /// The traffic of one session.
@@ -40,7 +42,7 @@ pub(crate) struct Accounts {
 struct Totals {
     /// The traffic of the deleted Child SAs.
     gone: Traffic,
-    /// The highest total so far, which is reported again if a worker's counters are missing.
+    /// The highest total so far, which is reported again while a worker's counters are missing.
     highest: Traffic,
 }
 
@@ -128,9 +130,15 @@ impl Accounts {
                 return;
             }
 
-            if let Some((_, oldest)) = self.waiting.pop_first() {
-                self.conclude_session(cx, engine, now, oldest);
+            let Some((question, oldest)) = self.waiting.pop_first() else { return };
+            if oldest.missing > 0 && oldest.event.change == SessionChange::ChildRemoved {
+                self.overdue.insert(question, oldest.event.session);
             }
+            if self.overdue.len() > limits::SESSIONS_COUNTED_MAX {
+                self.overdue.pop_first();
+            }
+
+            self.conclude_session(cx, engine, now, oldest);
         }
     }
 
@@ -216,6 +224,12 @@ impl Sas {
         sas: &[SaInfo],
     ) {
         let accounts = &mut self.accounts;
+        if let Some(session) = accounts.overdue.get(&question)
+            && let Some(totals) = accounts.totals.get_mut(session)
+        {
+            totals.gone = sas.iter().map(of_pair).fold(totals.gone, sum);
+        }
+
         let Some(waiting) = accounts.waiting.get_mut(&question) else { return };
         waiting.counted = sas.iter().map(of_pair).fold(waiting.counted, sum);
         waiting.missing = waiting.missing.saturating_sub(1);

@@ -17,6 +17,11 @@ fn accounting_messages(world: &World, user: &str) -> Vec<Accounting> {
     reported
 }
 
+/// Returns the latest accounting message of each of four users.
+fn latest_messages(world: &World) -> [Accounting; 4] {
+    ["user0", "user1", "user2", "user3"].map(|it| accounting_messages(world, it).pop().unwrap())
+}
+
 #[test]
 fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
     let setup = Setup { users: true, by_server: true, peers: 2, workers: 2, ..Setup::default() };
@@ -71,31 +76,38 @@ fn radius_stop_has_all_traffic_of_a_session_that_a_reconnecting_device_replaces(
 }
 
 #[test]
-fn radius_stop_of_a_replaced_session_precedes_the_start_of_its_successor() {
-    let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
-    let mut world = connected(setup);
+fn radius_stop_of_a_replaced_session_names_its_address_and_precedes_the_start_of_its_successor() {
+    for has_new_port in [false, true] {
+        let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
+        let mut world = connected(Setup { nat: true, ..setup });
 
-    let now = world.now();
-    world.peers_mut()[0].forget();
-    world.peers_mut()[0].connect(now);
-    world.run_for_ms(1_000);
+        let now = world.now();
+        world.peers_mut()[0].forget();
+        if has_new_port {
+            world.peers_mut()[0].remap();
+        }
+        world.peers_mut()[0].connect(now);
+        world.run_for_ms(1_000);
 
-    let sent = world.nodes().flat_map(|(_, node)| node.accounting());
-    let sent: Vec<_> = sent.filter(|it| it.user_name == "user0").map(|it| it.status).collect();
-    assert!(matches!(sent[..], [Status::Start, Status::Stop(..), Status::Start]), "{sent:?}");
+        let sent = world.nodes().flat_map(|(_, node)| node.accounting());
+        let sent: Vec<_> = sent.filter(|it| it.user_name == "user0").collect();
+        let statuses: Vec<_> = sent.iter().map(|it| it.status).collect();
+        assert!(
+            matches!(statuses[..], [Status::Start, Status::Stop(..), Status::Start]),
+            "{sent:?}"
+        );
+        assert!(sent[0].address.is_some() && sent[1].address == sent[0].address, "{sent:?}");
+    }
 }
 
 #[test]
 fn radius_stop_is_sent_with_the_last_known_traffic_if_a_worker_stalls() {
-    const USERS: [&str; 4] = ["user0", "user1", "user2", "user3"];
-
     // With three members, the owner hands over before the wait for the worker has ended.
     for members in [1, 3] {
         let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
         let mut world = connected(Setup { members, peers: 4, ..setup });
         world.run_for_ms(u64::from(INTERIM_S) * 1_500);
-        let latest = |world: &World| USERS.map(|it| accounting_messages(world, it).pop().unwrap());
-        let interims = latest(&world);
+        let interims = latest_messages(&world);
 
         let at = owner(&world);
         world.stall_worker(at, 1, true);
@@ -104,11 +116,30 @@ fn radius_stop_is_sent_with_the_last_known_traffic_if_a_worker_stalls() {
         world.run_for_ms(2_000);
 
         let mut uncounted = 0;
-        for (interim, end) in interims.iter().zip(latest(&world)) {
+        for (interim, end) in interims.iter().zip(latest_messages(&world)) {
             assert!(matches!(end.status, Status::Stop(..)), "{members} members: {end:?}");
             assert!(end.traffic.packets_in >= interim.traffic.packets_in.max(1), "{end:?}");
             uncounted += usize::from(end.traffic == interim.traffic);
         }
         assert!(uncounted > 0, "{members} members: no session was on the stalled worker");
+    }
+}
+
+#[test]
+fn radius_accounting_counts_a_deleted_child_sa_whose_worker_answers_late() {
+    let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
+    let mut world = connected(Setup { members: 1, peers: 4, ..setup });
+    world.run_for_ms(u64::from(INTERIM_S) * 1_500);
+    let interims = latest_messages(&world);
+
+    let (at, now) = (owner(&world), world.now());
+    world.stall_worker(at, 1, true);
+    world.peers_mut().iter_mut().for_each(|peer| peer.delete_child(now));
+    world.run_for_ms(2_000);
+    world.stall_worker(at, 1, false);
+    world.run_for_ms(u64::from(INTERIM_S) * 1_000);
+
+    for (before, after) in interims.iter().zip(latest_messages(&world)) {
+        assert!(after.traffic.packets_in > before.traffic.packets_in, "{after:?} after {before:?}");
     }
 }
