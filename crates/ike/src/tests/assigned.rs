@@ -4,14 +4,14 @@ use std::net::IpAddr;
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::Offer;
-use holdfast_eap::radius::Authorization;
+use holdfast_eap::radius::{Authorization, Cause};
 use holdfast_eap::testing::Peer;
 
 use super::crowd::{Crowd, MSK, outer};
 use super::devices::{at, dual_stack, gateway, inner, range, v6, wishing};
 use super::lease::pool;
 use crate::testing::ClientConfig;
-use crate::{AddressPool, Identity, Refusal, RemoteAuth};
+use crate::{AddressPool, Identity, Refusal, RemoteAuth, SessionChange};
 
 fn with_server(pool: AddressPool) -> Crowd {
     let mut config = gateway(pool);
@@ -60,6 +60,24 @@ fn user_gets_no_pool_address_if_a_live_peer_uses_the_one_that_radius_assigned() 
     crowd.vanish(1);
     assert_eq!(log_in(&mut crowd, "carol", at(3), assigning(5)), [inner(5)]);
     assert_eq!(crowd.committed_for(outer(1)), []);
+}
+
+#[test]
+fn radius_stop_names_the_address_and_precedes_the_start_of_its_next_user() {
+    let mut crowd = with_server(pool());
+    log_in(&mut crowd, "bob", at(1), assigning(5));
+    crowd.vanish(1);
+    log_in(&mut crowd, "carol", at(2), assigning(5));
+
+    let of_address = crowd.accounting.iter().filter(|it| it.lease == [inner(5)]);
+    let events: Vec<_> = of_address.map(|it| (it.user_name.as_str(), it.change)).collect();
+    let expected = [
+        ("bob", SessionChange::Started),
+        ("bob", SessionChange::ChildRemoved),
+        ("bob", SessionChange::Ended(Cause::LostCarrier)),
+        ("carol", SessionChange::Started),
+    ];
+    assert_eq!(events, expected);
 }
 
 #[test]

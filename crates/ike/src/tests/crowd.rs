@@ -12,7 +12,7 @@ use holdfast_packet::Nanos;
 use super::GATEWAY;
 use crate::testing::certificates::UNIX_S;
 use crate::testing::{Client, ClientConfig, Committed};
-use crate::{Datagram, Ike, IkeConfig, Outcome, Refusal, RefusedPeer, Remark};
+use crate::{Datagram, Ike, IkeConfig, Outcome, Refusal, RefusedPeer, Remark, SessionEvent};
 
 const LATENCY_MS: u64 = 10;
 const LOGIN_MS: u64 = 3_000;
@@ -30,6 +30,7 @@ pub(super) struct Crowd {
     /// gateway).
     under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
     pub(super) remarks: Vec<Remark>,
+    pub(super) accounting: Vec<SessionEvent>,
     /// The user name and the authorization attributes with which the simulated RADIUS server
     /// accepts the next login.
     pub(super) accept: (String, Authorization),
@@ -53,6 +54,7 @@ impl Crowd {
             now: Nanos::from_ms(1),
             under_way: VecDeque::new(),
             remarks: Vec::new(),
+            accounting: Vec::new(),
             accept: Default::default(),
             clients: 0,
         }
@@ -161,8 +163,12 @@ impl Crowd {
 
     fn collect(&mut self) {
         while let Some(outcome) = self.gateway.poll_outcome() {
-            if let Outcome::AskServer { ike, question, .. } = outcome {
-                self.gateway.server_answered(self.now, ike, self.server_answer(&question));
+            match outcome {
+                Outcome::AskServer { ike, question, .. } => {
+                    self.gateway.server_answered(self.now, ike, self.server_answer(&question));
+                }
+                Outcome::Session(event) => self.accounting.push(*event),
+                _ => {}
             }
         }
         let at = self.now.plus_ms(LATENCY_MS);

@@ -17,11 +17,6 @@ fn accounting_messages(world: &World, user: &str) -> Vec<Accounting> {
     reported
 }
 
-/// Returns the latest accounting message of each of four users.
-fn latest_messages(world: &World) -> [Accounting; 4] {
-    ["user0", "user1", "user2", "user3"].map(|it| accounting_messages(world, it).pop().unwrap())
-}
-
 #[test]
 fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
     let setup = Setup { users: true, by_server: true, peers: 2, workers: 2, ..Setup::default() };
@@ -76,7 +71,7 @@ fn radius_stop_has_all_traffic_of_a_session_that_a_reconnecting_device_replaces(
 }
 
 #[test]
-fn radius_stop_of_a_replaced_session_names_its_address_and_precedes_the_start_of_its_successor() {
+fn radius_stop_of_a_replaced_session_precedes_the_start_of_its_successor() {
     for has_new_port in [false, true] {
         let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
         let mut world = connected(Setup { nat: true, ..setup });
@@ -96,50 +91,48 @@ fn radius_stop_of_a_replaced_session_names_its_address_and_precedes_the_start_of
             matches!(statuses[..], [Status::Start, Status::Stop(..), Status::Start]),
             "{sent:?}"
         );
-        assert!(sent[0].address.is_some() && sent[1].address == sent[0].address, "{sent:?}");
     }
 }
 
+/// Returns a cluster whose owner's worker has stopped taking commands, and the last interim update.
+fn with_unresponsive_worker(members: u64) -> (World, Accounting) {
+    let mut world = connected(Setup { members, users: true, by_server: true, ..Setup::default() });
+    world.run_for_ms(u64::from(INTERIM_S) * 1_500);
+    let interim = accounting_messages(&world, "user0").pop().unwrap();
+    assert!(interim.traffic.packets_in > 0, "{interim:?}");
+
+    world.stall_commands(owner(&world), true);
+    (world, interim)
+}
+
 #[test]
-fn radius_stop_is_sent_with_the_last_known_traffic_if_a_worker_stalls() {
-    // With three members, the owner hands over before the wait for the worker has ended.
-    for members in [1, 3] {
-        let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
-        let mut world = connected(Setup { members, peers: 4, ..setup });
-        world.run_for_ms(u64::from(INTERIM_S) * 1_500);
-        let interims = latest_messages(&world);
+fn radius_stop_has_the_last_known_traffic_if_a_worker_does_not_answer() {
+    for hands_over in [false, true] {
+        let (mut world, interim) = with_unresponsive_worker(if hands_over { 3 } else { 1 });
+        let (at, now) = (owner(&world), world.now());
+        world.peers_mut()[0].delete_ike(now);
+        world.run_for_ms(50);
 
-        let at = owner(&world);
-        world.stall_worker(at, 1, true);
-        let selection = ChangeSas { connection: "users".into(), ..Default::default() };
-        ask(&mut world, at, OperatorRequest::change_sas(SaChange::Close, selection));
+        world.stall_worker(at, 0, hands_over);
         world.run_for_ms(2_000);
+        assert_eq!(owner(&world) != at, hands_over);
 
-        let mut uncounted = 0;
-        for (interim, end) in interims.iter().zip(latest_messages(&world)) {
-            assert!(matches!(end.status, Status::Stop(..)), "{members} members: {end:?}");
-            assert!(end.traffic.packets_in >= interim.traffic.packets_in.max(1), "{end:?}");
-            uncounted += usize::from(end.traffic == interim.traffic);
-        }
-        assert!(uncounted > 0, "{members} members: no session was on the stalled worker");
+        let end = accounting_messages(&world, "user0").pop().unwrap();
+        assert!(matches!(end.status, Status::Stop(..)), "{hands_over}: {end:?}");
+        assert_eq!(end.traffic, interim.traffic);
     }
 }
 
 #[test]
 fn radius_accounting_counts_a_deleted_child_sa_whose_worker_answers_late() {
-    let setup = Setup { users: true, by_server: true, workers: 2, ..Setup::default() };
-    let mut world = connected(Setup { members: 1, peers: 4, ..setup });
-    world.run_for_ms(u64::from(INTERIM_S) * 1_500);
-    let interims = latest_messages(&world);
-
+    let (mut world, before) = with_unresponsive_worker(1);
     let (at, now) = (owner(&world), world.now());
-    world.stall_worker(at, 1, true);
-    world.peers_mut().iter_mut().for_each(|peer| peer.delete_child(now));
+    world.peers_mut()[0].delete_child(now);
     world.run_for_ms(2_000);
-    world.stall_worker(at, 1, false);
+
+    world.stall_commands(at, false);
     world.run_for_ms(u64::from(INTERIM_S) * 1_000);
 
-    for (before, after) in interims.iter().zip(latest_messages(&world)) {
-        assert!(after.traffic.packets_in > before.traffic.packets_in, "{after:?} after {before:?}");
-    }
+    let after = accounting_messages(&world, "user0").pop().unwrap();
+    assert!(after.traffic.packets_in > before.traffic.packets_in, "{after:?} after {before:?}");
 }
