@@ -16,6 +16,9 @@ const RETRY_TIMEOUT_MS: u64 = 2 * limits::INITIATE_RETRY_MS_MAX;
 /// The time in which the gateway stops closing the duplicates of a peer that recreates them.
 const INSISTING_MS: u64 = 3 * (limits::DISPUTABLE_IKE_SA_MS + 3_000);
 
+/// The time for which a new owner keeps the record of an attempt whose IKE_AUTH may have been sent.
+const ABANDONED_ATTEMPT_MS: u64 = 30_000;
+
 fn initiating(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
 }
@@ -124,6 +127,9 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
         until_up(&mut world, RETRY_TIMEOUT_MS, None);
         world.run_for_ms(limits::DUPLICATE_IKE_SA_MS);
         println!("killed after {after_us} us");
+        assert_eq!(world.peers_mut()[0].ike_sas(), 1);
+
+        world.run_for_ms(ABANDONED_ATTEMPT_MS - limits::DUPLICATE_IKE_SA_MS);
         assert_one_tunnel(&mut world);
     }
 }
