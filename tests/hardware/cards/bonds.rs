@@ -72,7 +72,7 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
         .iter()
         .try_for_each(|&link| lab.machine.plug(link, Side::Outside, false))
         .map_err(text)?;
-    let followed = lab.wait_for("another owner", || matches!(lab.owner(), Some(1 | 2)));
+    let followed = lab.wait_for("another owner", || lab.owner() == Some(1));
     LINKS.iter().try_for_each(|&link| lab.machine.plug(link, Side::Outside, true)).map_err(text)?;
     followed?;
     lab.wait_for("connections through the successor", || lab.expect_connections().is_ok())

@@ -2,6 +2,9 @@
 //!
 //! One emulated machine runs member 3 and has a pair of NICs of each model. The member serves
 //! traffic through each pair in turn.
+//!
+//! The machine forms a cluster of two with member 1. An emulated CPU often stalls for longer than a
+//! lease, so a third member would cause failovers that no NIC is to blame for.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -52,7 +55,7 @@ fn member_serves_traffic_through_every_nic_model() {
     let nics = wanted();
     let mut lab = Lab::build(&nics, TestPlan::default());
     let mut rows: Vec<Row> = nics.iter().map(|&nic| lab.check_nic(nic)).collect();
-    lab.give_other_members_jumbo_ports().expect("the other members restart");
+    lab.give_other_member_jumbo_ports().expect("the other member restarts");
     for Row(nic, [started, _, _, _, jumbo, ..]) in &mut rows {
         if *started == CheckResult::Yes {
             *jumbo = lab.answer_jumbo(*nic).into();
@@ -118,7 +121,28 @@ impl Lab {
         for host in [&topology.bridges, member, &far, &near] {
             enable_jumbo_frames(host).expect("the links accept jumbo frames");
         }
-        Self { machine, far, near, setup }
+
+        let mut lab = Self { machine, far, near, setup };
+        lab.remove_second_member().inspect_err(|_| lab.print_logs()).expect("two members remain");
+        lab
+    }
+
+    /// Removes member 2, which was needed only to form the cluster before the machine had booted.
+    fn remove_second_member(&mut self) -> Tried {
+        self.hand_over_to(1)?;
+
+        let cluster = &self.setup.cluster;
+        let member_count = || {
+            let status = cluster.status(1).ok()?.0;
+            Some(status.pointer("/cluster/members")?.as_array()?.len())
+        };
+        self.wait_for("member 2 to leave", || {
+            // The removal is refused until the machine has caught up.
+            let _request = cluster.run_cli(1, &["cluster", "remove", "2", "--wait"]);
+            member_count() == Some(2)
+        })?;
+
+        self.setup.cluster.reap(2).map_err(text)
     }
 
     fn check_nic(&self, nic: NicModel) -> Row {
@@ -143,7 +167,7 @@ impl Lab {
         let link = report("link loss seen", self.lose_links(nic));
         let reset = self.survive_reset(nic);
         println!("{}: reset survived: {reset:?}", nic.name());
-        let jumbo = CheckResult::NotTried("the other members have no jumbo ports yet");
+        let jumbo = CheckResult::NotTried("the other member has no jumbo ports yet");
         Row(nic, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
     }
 
@@ -254,7 +278,7 @@ impl Lab {
             let loss = format!("{} port down", side.name());
             let seen = self.wait_for(&loss, || {
                 self.fitness().is_some_and(|fitness| fitness.contains(&loss))
-                    && matches!(self.owner(), Some(1 | 2))
+                    && self.owner() == Some(1)
             });
             let served = seen.and_then(|()| self.expect_connections());
             self.machine.plug(nic, side, true).map_err(text)?;
@@ -289,13 +313,13 @@ impl Lab {
     fn reset(&self, nic: NicModel) -> Tried {
         self.own()?;
         self.retry(|| self.machine.reset(&self.setup.testbed, nic))?;
-        self.wait_for("another owner", || matches!(self.owner(), Some(1 | 2)))?;
+        self.wait_for("another owner", || self.owner() == Some(1))?;
         self.expect_connections()
     }
 
-    /// Restarts members 1 and 2 with the jumbo MTU. A cluster member is unhealthy if no other
+    /// Restarts member 1 with the jumbo MTU. A cluster member is unhealthy if no other
     /// member answers its full-size probes.
-    fn give_other_members_jumbo_ports(&mut self) -> Result<(), TestbedError> {
+    fn give_other_member_jumbo_ports(&mut self) -> Result<(), TestbedError> {
         let TestSetup { testbed, cluster, .. } = &mut self.setup;
         cluster.stop();
         cluster.change_settings(|text| {
@@ -307,10 +331,8 @@ impl Lab {
                 )
             })
         })?;
-        [1, 2].into_iter().try_for_each(|number| {
-            enable_jumbo_frames(testbed.topology.member(number)?)?;
-            cluster.start(testbed, number)
-        })
+        enable_jumbo_frames(testbed.topology.member(1)?)?;
+        cluster.start(testbed, 1)
     }
 
     fn answer_jumbo(&self, nic: NicModel) -> Tried {
