@@ -78,8 +78,8 @@ pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 /// After this time, the owner uses the level that all members are known to support.
 pub const LEVEL_TIMEOUT_MS: u64 = 3_000;
 
-/// The maximum number of user sessions waiting for traffic counters. Workers answer within a
-/// millisecond or not at all.
+/// The maximum number of session events that wait for the workers' traffic counters, and of
+/// deleted Child SAs whose counters are still accepted after that wait.
 pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 
 /// The longest wait of a RADIUS accounting event for the workers' traffic counters.
