@@ -163,7 +163,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "radius",
-                "A RADIUS request could not be created or sent, or an accounting message was dropped because too many are waiting.",
+                "A RADIUS request could not be created or sent, or an accounting message was not acknowledged (reported at most once a minute) or was dropped because too many are waiting.",
             ),
             (
                 "radius_disconnect",

@@ -12,7 +12,6 @@ use crate::common::log;
 use holdfast_eap::radius::{Accounting, Status};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 /// The first ticket (request ID) for RADIUS accounting. Other requests use IKE SPIs as tickets,
 /// which rarely fall in this range.
@@ -26,6 +25,8 @@ const OUTSTANDING_MAX: usize = 256;
 /// The delay in milliseconds before an unanswered RADIUS accounting record is sent again. The
 /// previous attempt has already tried both servers for 8 s.
 const RETRY_DELAY_MS: u64 = 30_000;
+/// The minimum interval in milliseconds between two warnings about unanswered records.
+const WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// The unacknowledged RADIUS accounting records, in the order in which they were queued.
 #[derive(Debug, Default)]
@@ -34,13 +35,15 @@ pub(super) struct AccountingQueue {
     messages: BTreeMap<u64, Message>,
     /// The accounting records that wait to be sent, by due time.
     due: BTreeSet<(Nanos, u64)>,
-    /// The records whose first attempt has not ended, by [`subject`]. Only the oldest of each
-    /// subject may be sent.
+    /// The records whose first attempt has not ended, under each of their [`subjects`]. A record
+    /// may be sent only if it is the oldest under all of them.
     untried: BTreeSet<(String, u64)>,
     /// The records that are sent and not yet answered.
     outstanding: BTreeSet<u64>,
     /// The RADIUS Interim-Update of each session that no later record supersedes, by session ID.
     interims: BTreeMap<String, u64>,
+    /// The earliest time for the next warning about unanswered records.
+    next_warning: Nanos,
 }
 
 #[derive(Debug)]
@@ -54,10 +57,11 @@ const fn is_interim(accounting: &Accounting) -> bool {
     matches!(accounting.status, Status::Interim(_))
 }
 
-/// Returns a record's leased IPv4 address, or else its IPv6 address, or else its session ID.
-fn subject(accounting: &Accounting) -> String {
-    let address = accounting.address.map(IpAddr::V4).or(accounting.address_v6.map(IpAddr::V6));
-    address.map_or_else(|| accounting.session_id.clone(), |address| address.to_string())
+/// Returns a record's session ID and leased addresses.
+fn subjects(accounting: &Accounting) -> impl Iterator<Item = String> + use<> {
+    let address = accounting.address.map(|address| address.to_string());
+    let address_v6 = accounting.address_v6.map(|address| address.to_string());
+    [Some(accounting.session_id.clone()), address, address_v6].into_iter().flatten()
 }
 
 impl AccountingQueue {
@@ -83,10 +87,9 @@ impl AccountingQueue {
             self.interims.insert(session, ticket);
         }
 
-        let subject = subject(&accounting);
+        self.untried.extend(subjects(&accounting).map(|subject| (subject, ticket)));
         self.messages.insert(ticket, Message { accounting, since: now, due: now });
-        self.untried.insert((subject.clone(), ticket));
-        self.release_oldest(subject);
+        self.release_if_oldest(ticket);
     }
 
     /// Takes a record out of the queue, so that it holds back no later one.
@@ -95,20 +98,28 @@ impl AccountingQueue {
         self.due.remove(&(message.due, ticket));
         self.outstanding.remove(&ticket);
 
-        let place = (subject(&message.accounting), ticket);
-        self.untried.remove(&place);
-        self.release_oldest(place.0);
+        for subject in subjects(&message.accounting) {
+            self.untried.remove(&(subject.clone(), ticket));
+            if let Some(next) = self.oldest_untried(subject) {
+                self.release_if_oldest(next);
+            }
+        }
+
         Some(message)
     }
 
-    /// Lets the oldest untried record of a subject be sent.
-    fn release_oldest(&mut self, subject: String) {
-        let oldest = self.untried.range((subject.clone(), 0)..=(subject, u64::MAX)).next();
-        if let Some((_, ticket)) = oldest
-            && !self.outstanding.contains(ticket)
-            && let Some(message) = self.messages.get(ticket)
-        {
-            self.due.insert((message.due, *ticket));
+    fn oldest_untried(&self, subject: String) -> Option<u64> {
+        let mut records = self.untried.range((subject.clone(), 0)..=(subject, u64::MAX));
+        records.next().map(|(_, ticket)| *ticket)
+    }
+
+    /// Lets an untried record be sent, unless an older one holds it back.
+    fn release_if_oldest(&mut self, ticket: u64) {
+        let Some(message) = self.messages.get(&ticket) else { return };
+        let is_oldest = subjects(&message.accounting)
+            .all(|subject| self.oldest_untried(subject) == Some(ticket));
+        if is_oldest && !self.outstanding.contains(&ticket) {
+            self.due.insert((message.due, ticket));
         }
     }
 
@@ -133,6 +144,12 @@ impl AccountingQueue {
     pub(super) fn answered(&mut self, now: Nanos, ticket: u64, is_noted: bool) {
         let Some(mut message) = self.remove(ticket) else { return };
         let session = &message.accounting.session_id;
+        if !is_noted && now >= self.next_warning {
+            self.next_warning = now.plus_ms(WARNING_INTERVAL_MS);
+            log::warn!(event = "radius", %session, "no RADIUS server has acknowledged an accounting record; \
+                check that the servers accept accounting from this member");
+        }
+
         let is_latest_interim = self.interims.get(session) == Some(&ticket);
         if is_noted && is_latest_interim {
             self.interims.remove(session);
@@ -182,7 +199,7 @@ mod tests {
     }
 
     fn assert_empty(queue: &AccountingQueue) {
-        let AccountingQueue { last: _, messages, due, untried, outstanding, interims } = queue;
+        let AccountingQueue { messages, due, untried, outstanding, interims, .. } = queue;
         let lengths = [messages.len(), due.len(), untried.len(), outstanding.len(), interims.len()];
         assert_eq!(lengths, [0; 5], "{queue:?}");
     }
@@ -228,6 +245,51 @@ mod tests {
             queue.answered(Nanos::from_secs(8), first[0].0, is_noted);
             assert_eq!(sessions(&sent(&mut queue, 8)), ["new"]);
             assert_eq!(sent(&mut queue, 38).len(), usize::from(!is_noted));
+        }
+    }
+
+    #[test]
+    fn dual_stack_accounting_record_waits_for_the_previous_records_of_both_addresses() {
+        let (address, address_v6) = (Some([10, 77, 0, 1].into()), "fd77::1".parse().ok());
+        let stop = Status::Stop(5, Cause::LostCarrier);
+        for order in [[0, 1], [1, 0]] {
+            let mut queue = AccountingQueue::default();
+            let start = Accounting { address, address_v6, ..accounting("both", Status::Start) };
+            queue.push(Nanos::ZERO, Accounting { address, ..accounting("four", stop) });
+            queue.push(Nanos::ZERO, Accounting { address_v6, ..accounting("six", stop) });
+            queue.push(Nanos::ZERO, start);
+
+            let stops = sent(&mut queue, 0);
+            assert_eq!(sessions(&stops), ["four", "six"]);
+
+            queue.answered(Nanos::ZERO, stops[order[0]].0, true);
+            assert_eq!(sent(&mut queue, 0), []);
+
+            queue.answered(Nanos::ZERO, stops[order[1]].0, true);
+            let last = sent(&mut queue, 0);
+            assert_eq!(sessions(&last), ["both"]);
+
+            queue.answered(Nanos::ZERO, last[0].0, true);
+            assert_empty(&queue);
+        }
+    }
+
+    #[test]
+    fn unanswered_accounting_records_cause_one_warning_a_minute() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _guard = tracing::subscriber::set_default(subscriber);
+
+        let mut queue = AccountingQueue::default();
+        queue.push(Nanos::ZERO, accounting("a", Status::Start));
+        for (s, is_noted, warnings) in
+            [(8, false, 1), (46, false, 1), (84, false, 2), (200, true, 2)]
+        {
+            let ticket = sent(&mut queue, s)[0].0;
+            queue.answered(Nanos::from_secs(s), ticket, is_noted);
+
+            let text = std::fs::read_to_string(log.path()).unwrap();
+            assert_eq!(text.matches("no RADIUS server has acknowledged").count(), warnings);
         }
     }
 

@@ -85,8 +85,17 @@ impl Ike {
     /// Reports the total traffic of an IKE SA's session, in reply to
     /// [`SessionChange::PollDue`](crate::SessionChange::PollDue). Ends the session if it has
     /// exceeded its idle timeout.
-    pub fn report_traffic(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
-        self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, is_interim));
+    ///
+    /// `reported` is the total in the interim update, if one is sent. It is replicated, so that the
+    /// next owner continues from it. It exceeds `traffic` if a worker's counters are missing.
+    pub fn report_traffic(
+        &mut self,
+        now: Nanos,
+        ike: IkeSpi,
+        traffic: Traffic,
+        reported: Option<Traffic>,
+    ) {
+        self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, reported));
     }
 
     /// Handles ESP for an inbound SPI that no worker knows. If the SPI was offered in an abandoned

@@ -71,7 +71,8 @@ pub struct SessionEvent {
     pub session: IkeSpi,
     /// The name of the user that a RADIUS accounting event is about.
     pub user_name: String,
-    /// The user's outer IP address, for RADIUS accounting.
+    /// The user's outer IP address at login. It does not follow MOBIKE, because servers match
+    /// accounting messages with the login by this address.
     pub peer: IpAddr,
     /// The pool addresses assigned to the user.
     pub lease: Vec<IpAddr>,
@@ -201,9 +202,13 @@ impl IkeSa {
             name: UserName::of(&self.authenticated.account_name()),
             default_domain: settings.connection_index.default_domain.as_deref(),
             peer: self.path.remote.ip(),
-            login_peer: self.authenticated.login.as_ref().and_then(|login| login.from),
+            login_peer: self.login_peer(),
             addresses: &self.lease,
         })
+    }
+
+    fn login_peer(&self) -> Option<IpAddr> {
+        self.authenticated.login.as_ref()?.from
     }
 
     fn session_event(&self, unix_s: u64, change: SessionChange) -> Option<SessionEvent> {
@@ -212,7 +217,7 @@ impl IkeSa {
             ike: self.local_spi,
             session: account.session,
             user_name: self.authenticated.account_name(),
-            peer: self.path.remote.ip(),
+            peer: self.login_peer().unwrap_or(self.path.remote.ip()),
             lease: self.lease.clone(),
             class: account.class.clone(),
             time_s: unix_s.saturating_sub(account.began_unix_s),
@@ -297,7 +302,7 @@ impl IkeSa {
         out: &mut Outbox,
         now: Nanos,
         traffic: Traffic,
-        is_interim: bool,
+        reported: Option<Traffic>,
     ) {
         let Some(account) = &mut self.account else { return };
         if account.seen != traffic {
@@ -309,8 +314,8 @@ impl IkeSa {
             self.end_reason.get_or_insert(EndReason::IdleTimeout);
             self.lifetime.expire(now);
         }
-        if is_interim && account.recorded != traffic {
-            account.recorded = traffic;
+        if let Some(reported) = reported.filter(|reported| *reported != account.recorded) {
+            account.recorded = reported;
             out.step.dirty.insert(self.local_spi);
         }
     }

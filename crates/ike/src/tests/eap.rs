@@ -530,7 +530,8 @@ fn password_guessing_across_logins_is_throttled_per_source() {
 
 /// Logs in through a RADIUS server that grants these authorization attributes.
 fn granted(terms: &Authorization, seed: u64) -> (Pair, Vec<SessionEvent>) {
-    let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), seed);
+    let client = ClientConfig { mobike: true, ..user("bob", &["builder"]) };
+    let mut pair = Pair::new(gateway(Offer::Relay), client, seed);
     let mut server = Server(None);
     let mut news = Vec::new();
     pair.client.connect(pair.now);
@@ -566,7 +567,12 @@ fn run_session(pair: &mut Pair, seconds: u64, bytes: u64) -> Vec<SessionChange> 
             let Outcome::Session(news) = outcome else { continue };
             if let SessionChange::PollDue { is_interim } = news.change {
                 let traffic = Traffic { octets_in, ..news.before };
-                pair.gateway.report_traffic(pair.now, news.ike, traffic, is_interim);
+                pair.gateway.report_traffic(
+                    pair.now,
+                    news.ike,
+                    traffic,
+                    is_interim.then_some(traffic),
+                );
             }
             changes.push(news.change);
         }
@@ -619,4 +625,24 @@ fn radius_accounting_continues_after_a_failover() {
     assert_eq!((resumed.class, resumed.user_name), (class, "bob@office".to_owned()));
     assert!((11_000..=12_100).contains(&resumed.before.octets_in), "{:?}", resumed.before);
     assert!((130..170).contains(&resumed.time_s), "{} s", resumed.time_s);
+}
+
+#[test]
+fn radius_accounting_names_the_login_address_after_a_move_and_a_failover() {
+    let terms = Authorization { interim_s: Some(60), ..Authorization::default() };
+    let (mut pair, news) = granted(&terms, 28);
+
+    let elsewhere = Ipv4Addr::new(203, 0, 113, 77);
+    pair.translate(elsewhere);
+    pair.client.move_behind_nat(pair.now);
+    pair.run_ms(1_000);
+    pair.take_over();
+    pair.run_ms(60_000);
+    assert_eq!(pair.gateway.sas().next().unwrap().peer.ip(), elsewhere);
+
+    let interim = iter::from_fn(|| pair.gateway.poll_outcome()).find_map(|outcome| match outcome {
+        Outcome::Session(event) => Some(event),
+        _ => None,
+    });
+    assert_eq!(interim.unwrap().peer, news[0].peer);
 }

@@ -7,10 +7,11 @@
 //! ```
 //!
 //! A deleted Child SA is counted before its worker removes it. After a takeover, counting continues
-//! from the last recorded total, so the total never decreases.
+//! from the last interim update that was replicated.
 //!
 //! Events are reported in the order in which they occurred. A Stop thus includes the traffic of the
-//! Child SAs that were deleted before it, and precedes the Start of a later session with its address.
+//! Child SAs that were deleted before it, and precedes the Start of a session that replaces it. A
+//! client that reauthenticates before it closes its old IKE SA has two sessions for that time.
 
 use crate::context::Context;
 use crate::io::Output;
@@ -170,7 +171,7 @@ impl Accounts {
             // Without all counters, a busy session could appear idle.
             SessionChange::PollDue { .. } if missing > 0 => return,
             SessionChange::PollDue { is_interim } => {
-                engine.report_traffic(now, event.ike, total, is_interim);
+                engine.report_traffic(now, event.ike, total, is_interim.then_some(traffic));
                 if !is_interim {
                     return;
                 }

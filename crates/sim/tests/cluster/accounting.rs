@@ -136,3 +136,20 @@ fn radius_accounting_counts_a_deleted_child_sa_whose_worker_answers_late() {
     let after = accounting_messages(&world, "user0").pop().unwrap();
     assert!(after.traffic.packets_in > before.traffic.packets_in, "{after:?} after {before:?}");
 }
+
+#[test]
+fn radius_total_does_not_fall_at_a_failover_if_a_deleted_child_sa_was_never_counted() {
+    let (mut world, before) = with_unresponsive_worker(3);
+    let (first, now) = (owner(&world), world.now());
+    world.peers_mut()[0].delete_child(now);
+    world.run_for_ms(u64::from(INTERIM_S) * 1_000);
+    assert_eq!(owner(&world), first);
+    let reported = accounting_messages(&world, "user0").len();
+
+    world.kill(first);
+    world.run_for_ms(u64::from(INTERIM_S) * 2_000);
+
+    let after = accounting_messages(&world, "user0");
+    assert!(after.len() > reported, "{after:?}");
+    assert_eq!(after.last().unwrap().traffic, before.traffic);
+}
