@@ -276,6 +276,8 @@ mod tests {
 
     #[test]
     fn unanswered_accounting_records_cause_one_warning_a_minute() {
+        // With only one subscriber, a test on another thread could get the warning cached as disabled.
+        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
         let log = tempfile::NamedTempFile::new().unwrap();
         let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
         let _guard = tracing::subscriber::set_default(subscriber);
