@@ -25,11 +25,17 @@ fn set_peers_networks(setup: &TestSetup, networks: &str) {
     setup.client.swanctl(&["--load-all"]).expect("strongSwan loads the file");
 }
 
+/// Returns the number of Child SAs that the peer has closed. strongSwan 5 logs "CHILD_SA closed",
+/// and strongSwan 6 puts the SA's name between the two words.
+fn closed_child_sas(setup: &TestSetup) -> usize {
+    let is_close = |line: &&str| line.contains("] CHILD_SA ") && line.ends_with(" closed");
+    client_log(setup).lines().filter(is_close).count()
+}
+
 /// Waits until the peer's SAs have the network `new`, and it has closed `closed` Child SAs in all.
 fn expect_network(setup: &TestSetup, new: &str, closed: usize) {
     setup.wait_for(new, |it| {
-        client_log(it).matches("CHILD_SA closed").count() == closed
-            && it.client.list().is_ok_and(|sas| sas.contains(new))
+        closed_child_sas(it) == closed && it.client.list().is_ok_and(|sas| sas.contains(new))
     });
     setup.expect_traffic();
 }
@@ -63,6 +69,6 @@ fn strongswan_reauthenticates_when_its_rekey_would_change_the_prf() {
     });
     // This exchange needs the keys of the new IKE SA.
     setup.client.rekey_child().expect("a rekey starts");
-    setup.wait_for("the new Child SA", |it| client_log(it).contains("CHILD_SA closed"));
+    setup.wait_for("the new Child SA", |it| closed_child_sas(it) > 0);
     setup.expect_traffic();
 }
