@@ -26,7 +26,8 @@ arm64_vectors() (
 
 prepare_arm64_guest() {
   local package
-  install_packages cpio openssh-client qemu-system-arm
+  install_packages cpio openssh-client
+  install_emulator qemu-system-arm
   unpack_debian "$1/root" "${ARM64_GUEST[@]}"
   rm -rf "$1/holdfast"
   # The member's daemon replaces the link in the witness's package.

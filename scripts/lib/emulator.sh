@@ -3,14 +3,15 @@
 # The first release with a card that has virtual functions (igb).
 EMULATOR_OLDEST=1:8
 
-# install_emulator: as new as is needed; on Debian 12 that is among its backports, whose source is added for it.
+# install_emulator [PACKAGE]: installs a recent enough QEMU for x86, and the package for another CPU, which must have the
+# same version. On Debian 12, it adds the source of the backports for this.
 install_emulator() {
-  local installed candidate release
-  installed=$(dpkg-query -W -f '${Version}' qemu-system-x86 2>/dev/null) || installed=
+  local package=${1:-qemu-system-x86} installed candidate release
+  installed=$(dpkg-query -W -f '${Version}' "$package" 2>/dev/null) || installed=
   if is_new_emulator "$installed"; then return; fi
   [ "$(id -u)" = 0 ] || die "QEMU ${EMULATOR_OLDEST#*:} or newer is missing, and only root can install it"
   apt-get -q update
-  candidate=$(apt-cache policy qemu-system-x86 | sed -n 's/^ *Candidate: //p')
+  candidate=$(apt-cache policy "$package" | sed -n 's/^ *Candidate: //p')
   if is_new_emulator "$candidate"; then
     release=()
   else
@@ -18,8 +19,8 @@ install_emulator() {
     apt-get indextargets --format '$(CODENAME)' | grep -x "$release" >/dev/null || add_source "$release"
     release=(--target-release "$release")
   fi
-  say "installing qemu-system-x86"
-  apt_install "${release[@]}" qemu-system-x86 || die "apt-get could not install QEMU ${EMULATOR_OLDEST#*:} or newer"
+  say "installing $package"
+  apt_install "${release[@]}" qemu-system-x86 "$@" || die "apt-get could not install QEMU ${EMULATOR_OLDEST#*:} or newer"
 }
 
 is_new_emulator() { [ -n "$1" ] && dpkg --compare-versions "$1" ge "$EMULATOR_OLDEST"; }
