@@ -102,7 +102,8 @@ impl SessionFilter {
         self.terms.iter().all(|term| match term {
             Term::UserName(name) => name.selects(&session.name, session.default_domain),
             Term::SessionId(id) => *id == session.id,
-            // A server knows a roaming user by the address of the login or of some interim update.
+            // A server knows a roaming user by the address of the login, or by a later address if an
+            // older version reported the session or recorded no login address.
             // The addresses in between are not recorded, but a session ID leaves no doubt.
             Term::CallingStation(peer) => {
                 *peer == session.peer || Some(*peer) == session.login_peer || has_id()

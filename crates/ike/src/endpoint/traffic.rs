@@ -87,7 +87,7 @@ impl Ike {
     /// exceeded its idle timeout.
     ///
     /// `reported` is the total in the interim update, if one is sent. It is replicated, so that the
-    /// next owner continues from it. It exceeds `traffic` if a worker's counters are missing.
+    /// next owner continues from it. It can exceed `traffic` if a deleted Child SA was not counted.
     pub fn report_traffic(
         &mut self,
         now: Nanos,
