@@ -70,6 +70,8 @@ struct Route {
     /// The member's own address with which the test is compared.
     twin: Option<IpAddr>,
     hop: Ipv4Addr,
+    /// The first and the last port to which peers are translated at `source`.
+    nat_ports: (u16, u16),
 }
 
 impl Route {
@@ -82,7 +84,8 @@ impl Route {
 
         // The kernel would drop a packet from its own address.
         let twin = own.filter(|it| *it != source && traffic.own.host_address() != Some(hop));
-        Self { side, source, twin, hop }
+        let nat_ports = traffic.nat_ports(source).into_inner();
+        Self { side, source, twin, hop, nat_ports }
     }
 }
 
@@ -194,11 +197,18 @@ impl Measurements {
         *self = Self { answered: std::mem::take(&mut self.answered), ..Self::default() };
     }
 
-    /// Forgets the pools and hosts that a new configuration lacks.
+    /// Forgets the pools, hosts and NAT ports that a new configuration lacks.
     pub(super) fn follow(&mut self, cx: &Context) {
         let plan = cx.config.lookups().map(|it| &it.measurements);
         self.pools.retain(|name, _| plan.is_some_and(|it| it.pools.contains_key(name)));
         self.answered = configured_hosts(cx).filter(|it| self.answered.contains(it)).collect();
+
+        let Some(traffic) = &cx.config.traffic else { return };
+        for (route, test) in self.paths.values_mut() {
+            if route.nat_ports != traffic.nat_ports(route.source).into_inner() {
+                test.forget_ports();
+            }
+        }
     }
 
     pub(super) fn on_reply(&mut self, reply: path_test::Reply) {
@@ -369,7 +379,7 @@ impl Networks {
         route: Route,
         request: Request,
     ) -> Vec<Vec<u8>> {
-        let Route { side, source, twin, hop } = route;
+        let Route { side, source, twin, hop, .. } = route;
         let Request { nat_port, number, has_twins } = request;
         // A shared port passes frames for its own MAC address to the kernel.
         let of_kernel = (traffic.own.host_address() == Some(hop)).then_some(own_mac);
@@ -408,11 +418,9 @@ impl Networks {
         for (host, source, route) in results.paths_with(Outcome::Failed) {
             add(Problem::path_failed(host, source).about(route.source));
         }
-        if let Some(traffic) = &cx.config.traffic {
-            for (host, source, route) in results.paths_with(Outcome::PortBlocked) {
-                let (first, last) = traffic.nat_ports(route.source).into_inner();
-                add(Problem::nat_ports_blocked(host, source, format!("{first}-{last}")));
-            }
+        for (host, source, route) in results.paths_with(Outcome::PortBlocked) {
+            let (first, last) = route.nat_ports;
+            add(Problem::nat_ports_blocked(host, source, format!("{first}-{last}")));
         }
         // Unlike a ping, ARP cannot be filtered without stopping the traffic.
         if let Some(router) = cx.config.addresses().and_then(|it| it.inside_gateway)

@@ -2,6 +2,8 @@
 
 use super::config;
 use crate::networks::frames::parse_ip;
+use crate::replacement::NewConfig;
+use crate::succession::config_digests::PeerDigests;
 use crate::testing::COMMON;
 use crate::{Connection, Input, Member, MemberConfig, Output, Probes, SourceNat, Traffic};
 use holdfast_cluster::level;
@@ -131,6 +133,23 @@ impl Lan {
     fn receive(&mut self, side: Side, frame: &[u8]) {
         let event = WorkerEvent::Punt { side, frame: frame.into() };
         self.member.handle(self.now, Input::Worker { worker: 0, event });
+    }
+
+    /// Puts a configuration with this `nat.host_ports` in force.
+    fn set_host_ports(&mut self, ports: RangeInclusive<u16>) {
+        let traffic = self.member.cx.config.traffic.as_mut().unwrap();
+        traffic.addresses.nat.host_ports = ports;
+
+        let gateway = (&traffic.ike.local_identity, 4500, &[][..]);
+        let digests = PeerDigests::of([0; 2], gateway, Default::default(), &traffic.ike.users);
+        let new = NewConfig {
+            revision: 2,
+            level: level::LEVEL,
+            digests: &digests,
+            cas: &Default::default(),
+            previous_services: &[],
+        };
+        self.member.notify(|it, cx| it.on_config_replaced(cx, self.now, &new));
     }
 
     fn is_unverified(&self) -> bool {
@@ -379,6 +398,52 @@ fn stateless_firewall_is_a_problem_until_it_passes_both_ends_of_the_nat_ports() 
         lan.open_ports = first..=last;
         assert_eq!(lan.run(2), [""; 0]);
         assert_eq!(lan.run(25), [""; 0]);
+    }
+}
+
+#[test]
+fn new_nat_ports_are_not_blamed_for_the_test_of_the_old_ones() {
+    // The change comes at each stage of the old ports' test, and last after its verdict.
+    for seconds in 1..=12 {
+        let mut lan = default_gateway(&[DNS.into()], &[]);
+        lan.open_ports = 32_768..=u16::MAX;
+        let before = lan.run(seconds);
+        assert!(seconds < 12 || before == ["nat_ports_blocked 192.0.2.10"], "{before:?}");
+
+        lan.set_host_ports(10_000..=29_999);
+        assert_eq!(lan.run(0), before, "the ports are the same");
+
+        lan.set_host_ports(61_000..=u16::MAX);
+        for _ in 0..20 {
+            assert_eq!(lan.run_ms(500), [""; 0], "after a change at {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn both_ends_of_new_nat_ports_are_tested_without_the_usual_pause() {
+    for (first, last) in [(5_000, 29_999), (10_000, 35_000)] {
+        let mut lan = default_gateway(&[DNS.into()], &[]);
+        lan.open_ports = 10_000..=29_999;
+        assert_eq!(lan.run(20), [""; 0]);
+
+        lan.set_host_ports(first..=last);
+        assert_eq!(lan.run(7), ["nat_ports_blocked 192.0.2.10"]);
+        let problem = lan.member.status(lan.now).problems.remove(0);
+        assert!(problem.what.contains(&format!("{first}-{last}")), "{problem:?}");
+    }
+}
+
+#[test]
+fn silence_stays_a_problem_when_the_nat_ports_change() {
+    let mut lan = default_gateway(&[DNS.into()], &[]);
+    assert_eq!(lan.run(20), [""; 0]);
+    lan.silent = vec![DNS.into()];
+    assert_eq!(lan.run(25), ["dns_servers_silent people"]);
+
+    lan.set_host_ports(61_000..=u16::MAX);
+    for _ in 0..10 {
+        assert_eq!(lan.run_ms(500), ["dns_servers_silent people"]);
     }
 }
 

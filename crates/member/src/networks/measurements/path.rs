@@ -37,6 +37,8 @@ pub(super) struct PathTest {
     /// Whether the next request uses one of the highest NAT ports. Peers get their ports from both ends
     /// of the range, so each answer moves the test to the other end.
     pub(super) is_high: bool,
+    /// The number of requests that are still due at once, because the range of NAT ports has changed.
+    untested_ends: u8,
 }
 
 impl PathTest {
@@ -51,16 +53,31 @@ impl PathTest {
             }
         }
         let has_failed = matches!(self.verdict, Outcome::PortBlocked | Outcome::Failed);
-        let is_urgent = has_failed || self.verdict != self.run.0;
+        let is_urgent = has_failed || self.verdict != self.run.0 || self.untested_ends > 0;
         is_urgent || self.sent.is_none_or(|sent| now.ms_since(sent) >= pause_ms)
     }
 
     pub(super) const fn begin(&mut self, now: Nanos, number: u16) {
         (self.open, self.sent) = (Some((number, Outcome::Unverified)), Some(now));
+        self.untested_ends = self.untested_ends.saturating_sub(1);
     }
 
     pub(super) fn needs_twin(&self) -> bool {
         self.run.0 != Outcome::Passed
+    }
+
+    /// Forgets what was found about the NAT ports, and tests both ends of the new range without a
+    /// pause. Other failures remain, because they do not depend on the ports.
+    pub(super) fn forget_ports(&mut self) {
+        if self.verdict == Outcome::PortBlocked {
+            self.verdict = Outcome::Passed;
+        }
+        if self.run.0 == Outcome::PortBlocked {
+            self.run = (Outcome::Passed, 0);
+        }
+
+        self.open = None;
+        self.untested_ends = 2;
     }
 
     /// Returns whether the last concluded request was answered.
