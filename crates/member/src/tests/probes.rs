@@ -414,6 +414,7 @@ fn new_nat_ports_are_not_blamed_for_the_test_of_the_old_ones() {
         assert_eq!(lan.run(0), before, "the ports are the same");
 
         lan.set_host_ports(61_000..=u16::MAX);
+        assert_eq!(lan.run(0), [""; 0], "at a change at {seconds} s");
         for _ in 0..20 {
             assert_eq!(lan.run_ms(500), [""; 0], "after a change at {seconds} s");
         }

@@ -130,4 +130,25 @@ mod tests {
         assert_eq!(["ptttt", "---ttt", "tttt-"].map(verdict), [Outcome::Failed; 3]);
         assert_eq!(["p---", "---t", "tttt---"].map(verdict), [Outcome::Unverified; 3]);
     }
+
+    #[test]
+    fn blocked_requests_from_old_ports_do_not_count_against_new_ports() {
+        let mut test = PathTest::default();
+        let now = Nanos::from_secs(1);
+        let block_request = |test: &mut PathTest| {
+            test.advance(now, 0);
+            test.begin(now, 1);
+            test.on_reply(!1, Receiver::Peers);
+        };
+
+        (0..limits::PATH_TEST_REPEATS).for_each(|_| block_request(&mut test));
+        test.forget_ports();
+
+        // The last of these requests is still open, so one is missing for a verdict.
+        (0..limits::PATH_TEST_REPEATS).for_each(|_| block_request(&mut test));
+        assert_eq!(test.verdict, Outcome::Passed);
+
+        test.advance(now, 0);
+        assert_eq!(test.verdict, Outcome::PortBlocked);
+    }
 }
