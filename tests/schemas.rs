@@ -31,9 +31,6 @@ const SCHEMAS: &[(&str, &str)] = &[
 /// The messages with keys. Their hand-written `Debug` hides the keys, and their `Drop` wipes them.
 const SECRET: &str = "cluster.Secret agent.ToTarget";
 
-/// The messages of the log that keep the fields of newer releases.
-const WITH_UNKNOWN_FIELDS: &str = "IkeSa ChildSa PutChildSa ChildParameters";
-
 const BOXED: &str = "member.Status.health Response.kind.status Response.kind.cluster_status
     Response.kind.store_list Response.kind.explain Response.kind.settings api.Done.plan
     api.Failure.plan";
@@ -176,14 +173,6 @@ fn generate(schema: &str) -> String {
     let mut code: String = modules.into_values().collect();
     for (from, to) in REPLACEMENTS {
         code = code.replace(from, to);
-    }
-    if schema == LOG {
-        let wrapper = "crate::unknown_fields::WithUnknownFields";
-        for name in WITH_UNKNOWN_FIELDS.split_whitespace() {
-            code = code.replace(&format!("<{name}>"), &format!("<{wrapper}<{name}>>"));
-            code =
-                code.replace(&format!("(super::{name})"), &format!("({wrapper}<super::{name}>)"));
-        }
     }
     code
 }

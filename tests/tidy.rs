@@ -5,6 +5,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
+use holdfast_cluster::level;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -123,6 +124,74 @@ fn sans_io_crates_use_no_sockets_clocks_threads_or_files() {
     }
     // The blocking API client necessarily uses a Unix socket, which is not on the list.
     assert!(offences.is_empty(), "{offences:#?}");
+}
+
+/// The files of the `cluster` crate that may read the feature level: the rules for old entries, and
+/// the code that stores the level.
+const LEVEL_READERS: &[&str] = &["past", "codec.rs", "membership/codec.rs"];
+
+/// Returns the lowest number with which `line` compares, matches or initializes a feature level.
+fn named_level(line: &str) -> Option<u32> {
+    let mut words =
+        line.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|it| !it.is_empty());
+    let is_level = |word: &str| ["level", "levels", "level_max", "RaiseLevel"].contains(&word);
+    words.find(|word| is_level(word))?;
+    words.next()?.parse().ok()
+}
+
+#[test]
+fn only_the_frozen_module_names_a_feature_level_below_the_floor() {
+    assert_eq!(named_level("if cx.level() >= 26 {"), Some(26));
+    assert_eq!(named_level("// From feature level 17 on."), Some(17));
+
+    let cluster = root().join("crates/cluster/src");
+    let is_test = |file: &Path| file.iter().any(|it| it == "tests" || it == "tests.rs");
+    // The schemas say which stored data may lack a field.
+    let is_generated =
+        |file: &Path| file.iter().any(|it| it == "generated" || it == "generated.rs");
+    // `level` also means a CPU's instruction set or the log's verbosity there.
+    let is_product = |file: &Path| !file.starts_with(root().join("perf"));
+
+    let mut offences = Vec::new();
+    for file in all_rust_files() {
+        if is_test(&file)
+            || is_generated(&file)
+            || !is_product(&file)
+            || is_within(&file, &cluster.join("past"))
+        {
+            continue;
+        }
+        let code = shipped(&fs::read_to_string(&file).expect("a source file is readable"));
+        let is_old = |line: &&str| named_level(line).is_some_and(|it| it < level::FLOOR);
+        offences.extend(code.lines().filter(is_old).map(|it| format!("{}: {it}", file.display())));
+    }
+    assert!(offences.is_empty(), "{offences:#?}");
+
+    let declared = fs::read_to_string(cluster.join("level.rs")).expect("the levels are readable");
+    let numbers = declared
+        .lines()
+        .filter_map(|it| it.split_once(": u32 = ")?.1.strip_suffix(';')?.parse::<u32>().ok());
+    for number in numbers {
+        assert!((level::FLOOR..=level::FLOOR + 1).contains(&number), "level {number}");
+    }
+}
+
+#[test]
+fn state_machine_reads_the_feature_level_only_through_the_frozen_module() {
+    let cluster = root().join("crates/cluster/src");
+    let mut files = Vec::new();
+    rust_files(&cluster, &mut files);
+    files.retain(|file| !LEVEL_READERS.iter().any(|it| is_within(file, &cluster.join(it))));
+    files.retain(|file| !file.iter().any(|it| it == "tests" || it == "tests.rs"));
+
+    for file in files {
+        let code = shipped(&fs::read_to_string(&file).expect("a source file is readable"));
+        let reads = code.lines().filter(|it| !it.trim_start().starts_with("//"));
+        let reads = reads.filter(|it| it.contains(".level") || it.contains("level::"));
+        let reads: Vec<_> =
+            reads.filter(|it| it.trim() != "self.level = self.level.max(level);").collect();
+        assert!(reads.is_empty(), "{}: {reads:?}", file.display());
+    }
 }
 
 /// Identifiers that block a thread or make system calls, and are therefore banned from worker code.

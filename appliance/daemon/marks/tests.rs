@@ -3,7 +3,7 @@ use crate::common::pki::{self, Credentials};
 use crate::common::transport::{LaneFault, MarksLane, RedundantTransport, Refusal};
 use holdfast_cluster::Configuration;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, Marks, View};
+use holdfast_marks::{Marks, View};
 use std::io::Read;
 use std::net::TcpListener;
 
@@ -75,8 +75,6 @@ fn view() -> View {
     View {
         configuration: Configuration::of_voters([1, 2].map(MemberId)),
         registered: [1, 2].map(|id| (MemberId(id), id)).into(),
-        needs_horizons: false,
-        encoding: Encoding::Incremental,
     }
 }
 

@@ -7,13 +7,13 @@ use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::crls::{CrlCommand, Crls};
 use crate::digest::sha256_words;
 use crate::encryption::{Encryption, RecipientKey, decrypt_snapshot, encrypt_snapshot};
+use crate::past::{FirstHorizon, HorizonKind, SettleItem, Settled, Settlement};
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, RecordName, RecordOwnership, fixed_digest,
 };
 use crate::sessions::Sessions;
-use crate::settlement::{SettleItem, Settled, Settlement};
 use crate::state::{Frozen, State};
-use crate::unknown_fields::{UnknownFields, WithUnknownFields};
+
 use crate::{
     Epoch, IkeSpi, Incarnation, MemberCommand, MemberId, Membership, Owner, Settings,
     SettingsCommand, TargetId, limits, numbers, wire,
@@ -139,7 +139,7 @@ impl State {
         });
         let mut state = Self::assemble(message.applied, owner);
         state.membership = Membership::from_wire(message.membership.take());
-        check_level(state.membership.level())?;
+        check_level(state.membership.level)?;
         state.encryption = Encryption::open(message.log_keys.take(), own);
         if let Some(ring) = state.keyring() {
             decrypt_snapshot(&mut message, ring)?;
@@ -190,7 +190,7 @@ impl State {
         let settings = settings ^ self.connections.digest();
         let parts: [&[u8]; 4] =
             [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
-        // Leave out an empty configuration, so that older releases compute the same hash.
+        // Leave out an empty configuration, so that an older state keeps its hash.
         let count = if settings == 0 { 3 } else { 4 };
         sha256_words(parts.get(..count).unwrap_or(&parts))
     }
@@ -233,7 +233,7 @@ impl Frozen {
 
 /// Encodes a Child SA's parameters as in a snapshot. The result contains keys.
 pub(crate) fn encode_parameters(parameters: &ChildSaParameters) -> Zeroizing<Vec<u8>> {
-    Zeroizing::new(parameters_to_wire(parameters).encode_to_vec())
+    Zeroizing::new(parameters_to_wire(parameters, None).encode_to_vec())
 }
 
 fn check_version(found: u32) -> Result<(), CodecError> {
@@ -497,7 +497,7 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
         | StateChange::RedirectChildSa { .. } => None,
     };
     let change = match change {
-        StateChange::PutIkeSa { spi, connection, state, login_revision, unknown_fields } => {
+        StateChange::PutIkeSa { spi, connection, state, login_revision } => {
             let ike = wire::IkeSa {
                 spi: spi.0,
                 connection: connection.clone(),
@@ -507,34 +507,23 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 login_revision: *login_revision,
                 exposure: 0,
             };
-            wire::Change::PutIke(WithUnknownFields::new(ike, unknown_fields.record()))
+            wire::Change::PutIke(ike)
         }
         StateChange::Session(change) => wire::Change::Session((**change).clone()),
         StateChange::DeleteIkeSa { spi, .. } => wire::Change::DeleteIke(spi.0),
-        StateChange::PutChildSa { ike, parameters, replaces, unknown_fields } => {
-            let child = wire::PutChildSa {
+        StateChange::PutChildSa { ike, parameters, replaces, encrypted_keys } => {
+            wire::Change::PutChild(wire::PutChildSa {
                 ike: ike.0,
-                parameters: Some(WithUnknownFields::new(
-                    parameters_to_wire(parameters),
-                    unknown_fields.parameters(),
-                )),
+                parameters: Some(parameters_to_wire(parameters, encrypted_keys.as_deref())),
                 replaces: replaces.map(Spi::get),
-            };
-            wire::Change::PutChild(WithUnknownFields::new(child, unknown_fields.record()))
+            })
         }
-        &StateChange::ReserveNumbers {
-            inbound_spi,
-            horizon_kind,
-            inbound,
-            outbound,
-            volume_lifetime,
-        } => {
-            let (inbound_spi, horizon_kind) = (inbound_spi.get(), horizon_kind as u32);
+        &StateChange::ReserveNumbers { inbound_spi, horizon, outbound, volume_lifetime } => {
             wire::Change::Reserve(wire::ReserveNumbers {
-                inbound_spi,
-                inbound,
+                inbound_spi: inbound_spi.get(),
+                inbound: horizon.extra_packets,
                 outbound,
-                horizon_kind,
+                horizon_kind: horizon.kind as u32,
                 lifetime_packets: volume_lifetime.map(|[packets, _]| packets),
                 lifetime_bytes: volume_lifetime.map_or(0, |[_, bytes]| bytes),
             })
@@ -557,33 +546,32 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
 fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError> {
     let expected_owner = change.expected_owner.as_ref().map(owner_from_wire);
     Ok(match change.change.ok_or(CodecError::Invalid("an SA change"))? {
-        wire::Change::PutIke(WithUnknownFields { message: ike, unknown_fields }) => {
-            StateChange::PutIkeSa {
-                spi: IkeSpi(ike.spi),
-                connection: ike.connection,
-                state: secret_from_wire(ike.state, "the IKE SA")?,
-                login_revision: ike.login_revision,
-                unknown_fields: UnknownFields::new(unknown_fields, wire::Secret::default()),
-            }
-        }
+        wire::Change::PutIke(ike) => StateChange::PutIkeSa {
+            spi: IkeSpi(ike.spi),
+            connection: ike.connection,
+            state: secret_from_wire(ike.state, "the IKE SA")?,
+            login_revision: ike.login_revision,
+        },
         wire::Change::Session(change) => StateChange::Session(Box::new(change)),
         wire::Change::DeleteIke(spi) => {
             StateChange::DeleteIkeSa { spi: IkeSpi(spi), expected_owner }
         }
-        wire::Change::PutChild(WithUnknownFields { message: put, unknown_fields }) => {
+        wire::Change::PutChild(put) => {
             let parameters =
                 put.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
             StateChange::PutChildSa {
                 ike: IkeSpi(put.ike),
-                parameters: Box::new(parameters_from_wire(parameters.message)?),
+                encrypted_keys: parameters.encrypted_keys.as_deref().map(Arc::from),
+                parameters: Box::new(parameters_from_wire(parameters)?),
                 replaces: put.replaces.map(spi_from_wire).transpose()?,
-                unknown_fields: UnknownFields::new(unknown_fields, parameters.unknown_fields),
             }
         }
         wire::Change::Reserve(reserve) => StateChange::ReserveNumbers {
             inbound_spi: spi_from_wire(reserve.inbound_spi)?,
-            horizon_kind: horizon_kind_from_wire(reserve.horizon_kind)?,
-            inbound: reserve.inbound,
+            horizon: FirstHorizon {
+                kind: horizon_kind_from_wire(reserve.horizon_kind)?,
+                extra_packets: reserve.inbound,
+            },
             outbound: reserve.outbound,
             volume_lifetime: reserve
                 .lifetime_packets
@@ -616,8 +604,8 @@ fn grant_from_wire(item: &wire::GrantItem) -> Result<GrantItem, CodecError> {
     Ok(GrantItem { spi, direction, packets: item.packets, bytes: item.bytes })
 }
 
-fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa> {
-    let ike = wire::IkeSa {
+fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> wire::IkeSa {
+    wire::IkeSa {
         spi: spi.0,
         connection: (*record.connection).to_owned(),
         state: Some(secret_to_wire(&record.state)),
@@ -625,18 +613,17 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa
         may_be_stale: record.may_be_stale,
         login_revision: record.login_revision,
         exposure: record.exposure,
-    };
-    WithUnknownFields::new(ike, record.unknown_fields.record())
+    }
 }
 
 fn ike_from_wire(
-    WithUnknownFields { message: ike, unknown_fields }: WithUnknownFields<wire::IkeSa>,
+    ike: wire::IkeSa,
     default_owner: Owner,
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
     let ownership = ownership_from_wire(ike.ownership, default_owner)?;
-    let unknown_fields = UnknownFields::new(unknown_fields, wire::Secret::default());
-    let mut record = IkeRecord::new(&ike.connection, state, unknown_fields, ownership);
+
+    let mut record = IkeRecord::new(&ike.connection, state, ownership);
     record.may_be_stale = ike.may_be_stale;
     record.login_revision = ike.login_revision;
     record.exposure = ike.exposure;
@@ -706,47 +693,42 @@ fn settlement_from_wire(settlement: u32) -> Result<Settlement, CodecError> {
     })
 }
 
-fn horizon_kind_from_wire(kind: u32) -> Result<crate::HorizonKind, CodecError> {
-    use crate::HorizonKind::{Exact, Far, Ordinary};
+fn horizon_kind_from_wire(kind: u32) -> Result<HorizonKind, CodecError> {
+    use HorizonKind::{Exact, Far, Ordinary};
     let known = [Ordinary, Exact, Far].into_iter().find(|known| *known as u32 == kind);
     known.ok_or(CodecError::Invalid("the kind of a Child SA's horizon"))
 }
 
-fn child_to_wire(record: &ChildRecord) -> WithUnknownFields<wire::ChildSa> {
-    let edge = &record.edge;
+fn child_to_wire(record: &ChildRecord) -> wire::ChildSa {
+    let edge = &record.inherited_window;
     let settled = record.settled.as_deref();
-    let parameters = parameters_to_wire(&record.parameters);
-    let child = wire::ChildSa {
+    wire::ChildSa {
         ike: record.ike.0,
-        parameters: Some(WithUnknownFields::new(parameters, record.unknown_fields.parameters())),
+        parameters: Some(parameters_to_wire(&record.parameters, record.encrypted_keys.as_deref())),
         outbound_start: record.outbound_start,
         outbound_high: record.outbound_high,
         outbound_reserve: record.outbound_reserve,
         lifetime_packets: record.volume_lifetime.map(|[packets, _]| packets),
         lifetime_bytes: record.volume_lifetime.map_or(0, |[_, bytes]| bytes),
-        floor: record.floor,
-        horizon: record.horizon,
+        floor: record.ambiguous_up_to,
+        horizon: record.inbound_high,
         is_exempt: record.is_exempt,
         horizon_kind: record.horizon_kind as u32,
-        edge: (*edge != ReplaySnapshot::at(record.floor)).then(|| edge_to_wire(edge)),
+        edge: (*edge != ReplaySnapshot::at(record.ambiguous_up_to)).then(|| edge_to_wire(edge)),
         settled: settled.map(|settled| settled_to_wire(settled.outbound_next, &settled.edge)),
         ownership: Some(ownership_to_wire(&record.ownership)),
         replaces: record.replaces.map(Spi::get),
         order: record.order,
         inbound_bytes: record.inbound_bytes,
         outbound_bytes: record.outbound_bytes,
-    };
-    WithUnknownFields::new(child, record.unknown_fields.record())
+    }
 }
 
-fn child_from_wire(
-    WithUnknownFields { message: child, unknown_fields }: WithUnknownFields<wire::ChildSa>,
-    default_owner: Owner,
-) -> Result<ChildRecord, CodecError> {
+fn child_from_wire(child: wire::ChildSa, default_owner: Owner) -> Result<ChildRecord, CodecError> {
     let parameters =
         child.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
-    let unknown_fields = UnknownFields::new(unknown_fields, parameters.unknown_fields);
-    let parameters = parameters_from_wire(parameters.message)?;
+    let encrypted_keys = parameters.encrypted_keys.as_deref().map(Arc::from);
+    let parameters = parameters_from_wire(parameters)?;
     let last = numbers::last_number(parameters.esn);
     let ordered = child.outbound_start <= child.outbound_high && child.floor <= child.horizon;
     let edge = match &child.edge {
@@ -767,17 +749,17 @@ fn child_from_wire(
         outbound_high: child.outbound_high,
         outbound_reserve: child.outbound_reserve,
         volume_lifetime: child.lifetime_packets.map(|packets| [packets, child.lifetime_bytes]),
-        floor: child.floor,
-        horizon: child.horizon,
+        ambiguous_up_to: child.floor,
+        inbound_high: child.horizon,
         is_exempt: child.is_exempt,
         horizon_kind: horizon_kind_from_wire(child.horizon_kind)?,
-        edge,
+        inherited_window: edge,
         settled,
         inbound_bytes: child.inbound_bytes,
         outbound_bytes: child.outbound_bytes,
         ownership: ownership_from_wire(child.ownership, default_owner)?,
         replaces: child.replaces.map(spi_from_wire).transpose()?,
         order: child.order,
-        unknown_fields,
+        encrypted_keys,
     })
 }

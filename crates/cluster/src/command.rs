@@ -1,12 +1,11 @@
 //! The commands that make up the entries of the replicated log.
 
-use crate::settlement::SettleItem;
-use crate::{
-    Hold, IkeSpi, MemberCommand, Owner, RecordName, SettingsCommand, TargetId, UnknownFields, level,
-};
-use holdfast_crypto::{AeadAlgorithm, SecretBytes};
+use crate::past::{FirstHorizon, SettleItem};
+use crate::{Hold, IkeSpi, MemberCommand, Owner, RecordName, SettingsCommand, TargetId};
+use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// A command to the cluster's state machine, which is one entry of the replicated Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,10 +15,8 @@ pub enum Command {
     /// Changes the cluster's membership or its feature level.
     Members(MemberCommand),
     /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All ESP
-    /// sequence numbers allocated earlier count as used, unless the previous owner recorded its
-    /// final numbers in a switchover (a [settlement](crate::settlement)). This same entry gives
-    /// every Child SA a fresh range of outbound numbers and, where needed, a higher limit for
-    /// inbound numbers.
+    /// sequence numbers allocated earlier count as used, and this same entry gives every Child SA a
+    /// fresh range of outbound numbers.
     TakeOwnership {
         /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,
@@ -99,13 +96,12 @@ pub enum Command {
     /// [`crate::State::apply_as`].
     SetLogKeys {
         /// The keys, which only full members can read.
-        keys: std::sync::Arc<crate::LogKeys>,
+        keys: Arc<crate::LogKeys>,
         /// The key under which a witness encrypts the secrets that it already has. It is empty except
         /// in the first such command.
         transition: SecretBytes,
     },
-    /// Records the final ESP sequence numbers of an owner that has stopped for a switchover. No
-    /// further numbers are allocated to that owner. See [`crate::settlement`].
+    /// Records the final ESP sequence numbers in a switchover. Only earlier releases write this.
     Settle {
         /// The active node that stopped processing packets for a switchover.
         owner: Owner,
@@ -208,9 +204,6 @@ pub enum StateChange {
         /// The configuration revision under which the peer began to log in; see
         /// [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
-        /// The fields that a newer release added to the SA's record, and that this release does not
-        /// know.
-        unknown_fields: UnknownFields,
     },
     /// Removes an IKE SA together with the Child SAs that still belong to it
     /// (RFC 7296 section 1.4.1).
@@ -231,9 +224,8 @@ pub enum StateChange {
         /// The Child SA of the same connection that this one replaces, if the peer initiated the
         /// rekey and may not have installed the new SA yet (RFC 7296 section 2.8).
         replaces: Option<Spi>,
-        /// The fields that a newer release added to the SA's record, and that this release does not
-        /// know.
-        unknown_fields: UnknownFields,
+        /// The ciphertext of the keys, on a member that cannot decrypt it.
+        encrypted_keys: Option<Arc<[u8]>>,
     },
     /// Allocates extra ESP sequence numbers to a new Child SA, so that it can carry a fast flow at
     /// once. It has no effect unless it directly follows the [`Self::PutChildSa`] that creates the
@@ -241,11 +233,8 @@ pub enum StateChange {
     ReserveNumbers {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The distance that owners keep between the SA's traffic and its horizon.
-        horizon_kind: crate::HorizonKind,
-        /// The amount by which to raise the highest inbound ESP sequence number that may be
-        /// accepted.
-        inbound: u32,
+        /// A part of the replay protection of earlier releases.
+        horizon: FirstHorizon,
         /// The extra outbound ESP sequence numbers that each active node gets for this Child SA, as
         /// a [reserve](crate::ChildRecord::outbound_reserve) for bursts.
         outbound: u32,
@@ -273,46 +262,10 @@ pub enum StateChange {
     },
 }
 
-impl StateChange {
-    /// Returns the feature level that every cluster member must support before this change to the
-    /// SA records may be written to the Raft log. The opaque state of an IKE SA needs no higher
-    /// level than the Child SAs recorded with it.
-    fn level(&self) -> u32 {
-        let parameters = match self {
-            Self::PutChildSa { parameters, .. } => parameters,
-            Self::Session(_) => return level::SESSION_LOG,
-            Self::ReserveNumbers { volume_lifetime: Some(_), .. } => return level::TUNNELS,
-            Self::ReserveNumbers { horizon_kind: crate::HorizonKind::Ordinary, .. } => {
-                return level::LARGE_GRANTS;
-            }
-            Self::ReserveNumbers { .. } => return level::HORIZON_KINDS,
-            Self::RedirectChildSa { local: Some(_), .. } => return level::NAT,
-            Self::RedirectChildSa { .. } => return level::REDIRECTION,
-            Self::PutIkeSa { login_revision: 1.., .. } => return level::SAFE_OPERATIONS,
-            Self::PutIkeSa { .. } | Self::DeleteIkeSa { .. } | Self::DeleteChildSa { .. } => {
-                return level::FIRST;
-            }
-        };
-        let keys = [&parameters.inbound_key, &parameters.outbound_key];
-        let old = [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16];
-        let is_weak = |algorithm| matches!(algorithm, AeadAlgorithm::Composed(both) if both.integrity.is_weak());
-        let needs = [
-            (keys.iter().any(|key| is_weak(key.algorithm())), level::CLIENTS),
-            (!keys.iter().all(|key| old.contains(&key.algorithm())), level::ALGORITHMS),
-            (parameters.mode.is_transport(), level::TRANSPORT),
-            (parameters.selectors.has_v6(), level::IPV6),
-            (parameters.remote.is_ipv6(), level::IPV6_OUTSIDE),
-        ];
-        let needed = needs.into_iter().filter(|(is_needed, _)| *is_needed);
-        needed.map(|(_, level)| level).max().unwrap_or(level::FIRST)
-    }
-}
-
 /// The traffic direction for which ESP sequence numbers are granted, as seen from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// Inbound traffic of a Child SA. Allocating sequence numbers for it raises the highest ESP
-    /// sequence number that the active node may accept.
+    /// Inbound traffic of a Child SA. A grant only records the bytes that the SA has received.
     Inbound,
     /// Outbound traffic. An allocation extends the range of ESP sequence numbers that the active
     /// node may send.
@@ -335,65 +288,6 @@ pub struct GrantItem {
 }
 
 impl Command {
-    /// Returns the feature level that every member must support before this Raft log command may be
-    /// written.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            // These commands predate the first release, so they share the first level. A new
-            // command must get the level of its release here. (An owner proposes `Settle` only once
-            // all members have advertised support, and hands over without it until then.)
-            Self::Noop
-            | Self::Members(MemberCommand::RaiseLevel(_))
-            | Self::TakeOwnership { .. }
-            | Self::AdoptRecords { .. }
-            | Self::Hold { .. }
-            | Self::SetMarkSecret { .. }
-            | Self::Settle { .. }
-            | Self::SetTarget { .. } => level::FIRST,
-            Self::Grant { grants, .. } if grants.iter().any(|item| item.bytes > 0) => {
-                level::BYTE_LIFETIMES
-            }
-            Self::Grant { .. } => level::FIRST,
-            Self::TakeOwnershipAndRetireKeys { .. } | Self::Members(MemberCommand::Started(_)) => {
-                level::CONTINUITY
-            }
-            Self::Exempt { .. } | Self::Members(MemberCommand::UseMarks(_)) => level::MARKS,
-            Self::Members(MemberCommand::Api(_)) => level::TOKENS,
-            Self::Members(MemberCommand::Create { .. }) => level::HEALING,
-            Self::Bgp { .. } => level::ROUTING,
-            Self::SetLogKeys { .. } => level::CONTAINMENT,
-            Self::SetNatPorts { .. } => level::NAT,
-            Self::RecordConnections { .. } => level::SERVERS,
-            Self::CountSessions { .. } => level::SESSION_LOG,
-            Self::Settings { command: SettingsCommand::Propose { edits, .. }, .. }
-                if edits.iter().any(crate::SettingEdit::is_amendment) =>
-            {
-                level::ACCOUNTS
-            }
-            Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
-                if !metadata.author.is_empty() =>
-            {
-                level::SESSION_LOG
-            }
-            Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
-                if metadata.is_tracked =>
-            {
-                level::SAFE_OPERATIONS
-            }
-            Self::Settings { .. } => level::SETTINGS,
-            Self::Crl { .. } => level::SERVICES,
-            Self::SetAgent { .. } => level::SELF_KNOWLEDGE,
-            Self::DrainUntil { .. } => level::SAFE_OPERATIONS,
-            Self::Members(MemberCommand::Revocation(_)) => level::CONTAINMENT,
-            Self::Members(command) if command.needs_self_knowledge() => level::SELF_KNOWLEDGE,
-            Self::Members(_) => level::MEMBERSHIP,
-            Self::Ike { changes, .. } => {
-                changes.iter().map(StateChange::level).max().unwrap_or(level::FIRST)
-            }
-        }
-    }
-
     /// Returns the active node that issued the log command, for commands that name an owner.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {

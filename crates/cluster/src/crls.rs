@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The prefix that turns the URL of a complete CRL into the name under which the delta CRL that it
 /// announces is stored. The delta CRL's own URL would not do, because a CA may change it with each
-/// complete CRL. Such names are written from [`crate::level::STRICT_ACCESS`] on.
+/// complete CRL.
 pub const DELTA_CRL_PREFIX: &str = "delta:";
 
 /// A Raft log command that changes the cluster's downloaded certificate revocation lists (CRLs).
@@ -280,7 +280,7 @@ impl CrlCommand {
 mod tests {
     use super::*;
     use crate::limits::{CRL_BYTES_MAX, CRL_PART_BYTES};
-    use crate::{Command, Effect, Epoch, Incarnation, MemberId, Owner, State, level};
+    use crate::{Command, Effect, Epoch, Incarnation, MemberId, Owner, State};
 
     const URL: &str = "http://ca.example.org/ca.crl";
     const ORIGIN: CrlOrigin = CrlOrigin { signer: [7; 16], unix_s: 1_798_000_000 };
@@ -294,7 +294,6 @@ mod tests {
     /// encoding and decoding it.
     fn apply(state: &mut State, command: Option<CrlCommand>) -> Vec<Effect> {
         let command = Command::Crl { owner: state.owner().unwrap(), command: command.unwrap() };
-        assert_eq!(command.level(), level::SERVICES);
         state.apply(state.applied() + 1, &Command::decode(&command.encode().unwrap()).unwrap())
     }
 

@@ -1,6 +1,5 @@
 //! The effects of applying a command, and the reasons for rejecting a command.
 
-use crate::settlement::Settlement;
 use crate::{Direction, Hold, IkeSpi, MemberId, Owner, RecordName, TargetId, limits};
 use holdfast_ipsec::{SequenceRange, Spi};
 
@@ -42,13 +41,8 @@ pub enum Effect {
         /// earlier.
         range: SequenceRange,
     },
-    /// The limit up to which a Child SA may accept inbound ESP sequence numbers was raised.
-    HorizonMoved {
-        /// The inbound SPI of the affected Child SA.
-        spi: Spi,
-        /// The highest inbound ESP sequence number that the Child SA may accept.
-        horizon: u64,
-    },
+    /// The bytes that this Child SA has received were recorded.
+    ReceivedBytesRecorded(Spi),
     /// SA records were reassigned from a previously active node to the current one.
     RecordsAdopted {
         /// The previously active node to which the SA records belonged.
@@ -103,9 +97,6 @@ pub enum Effect {
     MarkSecretSet,
     /// A target's certificates were revoked, which changes its GUE key.
     TargetRevoked(TargetId),
-    /// The owner (the active node) has stopped for a switchover. The value says whether the next
-    /// owner can continue with the exact sequence numbers.
-    Settled(Settlement),
     /// The members, their addresses or the voters changed. Read them from
     /// [`crate::State::membership`].
     MembersChanged,

@@ -5,7 +5,7 @@
 //! because no Child SA key is used again. The override itself deletes or retires the keys, so that
 //! safety does not depend on what the next election concludes about the log.
 
-use crate::{MemberId, State, level};
+use crate::{MemberId, State};
 
 /// The treatment of the peers' sessions when a quorum is forced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl State {
             return;
         }
 
-        let can_keep = !self.is_locked() && self.membership.level() >= level::CONTINUITY;
+        let can_keep = !self.is_locked() && self.membership.rules().knows_stale_records();
         if sessions == SessionPolicy::Keep && can_keep {
             self.retire_all_keys();
         } else {

@@ -232,7 +232,7 @@ mod tests {
     fn cluster() -> State {
         let mut state = State::new();
         let records = [1, 2, 4].map(|id| (MemberId(id), MemberRecord::default()));
-        state.apply(1, &Command::Members(MemberCommand::RaiseLevel(level::SELF_KNOWLEDGE)));
+        state.apply(1, &Command::Members(MemberCommand::RaiseLevel(level::FLOOR)));
         state.apply(2, &Command::Members(MemberCommand::Record(records.into())));
         state
     }
@@ -241,7 +241,6 @@ mod tests {
     fn apply(state: &mut State, secret: u8, unix_s: u64, step: InvitationStep) -> Vec<Effect> {
         let command = InvitationCommand { digest: vec![secret], unix_s, step };
         let command = Command::Members(MemberCommand::Invitation(command));
-        assert_eq!(command.level(), level::SELF_KNOWLEDGE);
         let decoded = Command::decode(&command.encode().unwrap()).unwrap();
         assert_eq!(decoded, command);
         state.apply(state.applied() + 1, &decoded)

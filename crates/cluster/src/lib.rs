@@ -42,8 +42,7 @@
 //! * **Commit before use** (invariant 2): a sequence number is used only after its grant is
 //!   committed. See [`numbers`] for the proof. The takeover entry itself grants fresh numbers for
 //!   every Child SA, so the new owner can send immediately.
-//! * **Exact switchover**: an owner that stops on purpose records its final sequence numbers, and
-//!   the next owner continues from them. See [`settlement`] for the proof.
+//! * **Old logs replay exactly**: the `past` module keeps the rules of earlier releases.
 //! * **Records have an owner**: each SA record names the owner that wrote it. After a takeover the
 //!   records are *inherited* until the new owner adopts each of them. A delete names the owner that
 //!   it expects, and is rejected if the record has another owner.
@@ -76,18 +75,19 @@ mod membership;
 mod mutation;
 mod nat;
 pub mod numbers;
+mod past;
 mod record_map;
 mod records;
 mod restricted_ca;
 mod revocations;
 mod sessions;
 mod settings;
-pub mod settlement;
+
 mod state;
 #[cfg(test)]
 mod tests;
 mod tokens;
-mod unknown_fields;
+
 mod wire;
 
 pub use bgp::{Bgp, BgpChange, BgpRoute, BgpSession, BgpStep};
@@ -116,13 +116,12 @@ pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, Proc
 pub use mutation::set_mutation;
 pub use mutation::{Mutation, mutated, small};
 pub use nat::{BlockSet, NatPorts};
-pub use numbers::HorizonKind;
+pub use past::{FirstHorizon, SettleItem};
 pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
 pub use sessions::{Session, SessionLog, SessionPosition, Sessions};
 pub use settings::{
     Amendment, ChangeMetadata, HASH_PASSWORDS, Revision, Setting, SettingEdit, SettingMap,
     Settings, SettingsCommand, Undo,
 };
-pub use settlement::{SettleItem, Settlement};
+
 pub use state::{Frozen, State};
-pub use unknown_fields::UnknownFields;

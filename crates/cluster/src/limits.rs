@@ -31,10 +31,6 @@ pub const CHANGES_MAX: usize = 4_096;
 /// Child SAs.
 pub const GRANTS_MAX: usize = 16_384;
 
-/// The maximum number of Child SAs whose final sequence numbers one `Settle` log command records.
-/// They fit into one entry even with the most fragmented replay windows.
-pub const SETTLE_ITEMS_MAX: usize = 1_024;
-
 /// The maximum number of draining targets. This is more than a Maglev table can balance well.
 pub const DRAINING_TARGETS_MAX: usize = 4_096;
 
@@ -141,9 +137,8 @@ pub const REVISIONS_MAX: usize = 4_096;
 /// The maximum total bytes of the revisions' rollback data, which every snapshot contains.
 pub const REVISIONS_BYTES_MAX: usize = SETTINGS_BYTES_MAX;
 
-/// The size limits of the replicated configuration, which depend on the cluster's feature level.
-/// All members must reject the same changes and trim their history alike, whichever release they
-/// run.
+/// The size limits of the replicated configuration. They are a part of the log's format, because all
+/// members must reject the same changes and trim their history alike.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SettingsLimits {
     pub(crate) connections: usize,
@@ -158,20 +153,8 @@ pub struct SettingsLimits {
 }
 
 impl SettingsLimits {
-    /// The size limits of the replicated configuration below feature level
-    /// [`crate::level::SERVICES`].
-    pub(crate) const SMALL: Self = Self {
-        connections: 1_024,
-        users: 2_048,
-        settings: 4_096,
-        edits: 4_096,
-        bytes: 4 * 1024 * 1024,
-        revocations: 4_096,
-        revisions: 50,
-        revisions_bytes: 4 * 1024 * 1024,
-    };
-
-    const LARGE: Self = Self {
+    /// The limits of every configuration change.
+    pub const MAX: Self = Self {
         connections: CONNECTIONS_MAX,
         users: USERS_MAX,
         settings: SETTINGS_MAX,
@@ -182,18 +165,6 @@ impl SettingsLimits {
         revisions: REVISIONS_MAX,
         revisions_bytes: REVISIONS_BYTES_MAX,
     };
-
-    const SHORT_HISTORY: Self = Self { revisions: Self::SMALL.revisions, ..Self::LARGE };
-
-    /// Returns the size limits of the replicated configuration at this cluster feature level.
-    #[must_use]
-    pub const fn at(level: u32) -> &'static Self {
-        match level {
-            ..crate::level::SERVICES => &Self::SMALL,
-            crate::level::SERVICES..crate::level::HISTORY => &Self::SHORT_HISTORY,
-            crate::level::HISTORY.. => &Self::LARGE,
-        }
-    }
 }
 
 /// The maximum bytes of the one-line reason why an SA is inactive.
@@ -206,8 +177,7 @@ pub const CRL_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const CRLS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The maximum number of downloaded CRLs: 16 for each of the 64 CAs of a configuration, and a delta
-/// CRL for each of those. Below feature level 20, there are no delta CRLs and members accept half as
-/// many.
+/// CRL for each of those.
 pub const CRLS_MAX: usize = 2_048;
 
 /// The number of bytes of a CRL that one Raft log entry carries. The entry is small, so that it

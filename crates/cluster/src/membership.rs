@@ -16,9 +16,7 @@
 mod codec;
 
 use crate::effect::{Effect, Refusal};
-use crate::{
-    Configuration, Incarnation, InvitationCommand, Invitations, MemberId, State, level, limits,
-};
+use crate::{Configuration, Incarnation, InvitationCommand, Invitations, MemberId, State, limits};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A cluster member's addresses and role, as recorded in the Raft log. Each address has the form
@@ -38,7 +36,7 @@ pub struct MemberRecord {
 }
 
 impl MemberRecord {
-    /// Creates a record with only the fields that every feature level has.
+    /// Creates a record with only the first address and the role.
     #[must_use]
     pub fn new(address: impl Into<String>, witness: bool) -> Self {
         Self { address: address.into(), witness, ..Self::default() }
@@ -49,10 +47,6 @@ impl MemberRecord {
     pub fn fits(&self) -> bool {
         let addresses = [&self.address, &self.second_address, &self.agent_address];
         addresses.iter().all(|address| address.len() <= limits::MEMBER_ADDRESS_BYTES_MAX)
-    }
-
-    fn needs_self_knowledge(&self) -> bool {
-        !self.second_address.is_empty() || !self.agent_address.is_empty() || self.preference != 0
     }
 }
 
@@ -97,19 +91,13 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Returns the cluster's feature level, which every member supports. See [`crate::level`].
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        self.level.max(level::FIRST)
-    }
-
     /// Returns how many times the membership was overridden with force-quorum.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Returns how often the Raft configuration has changed since [`level::MACHINE`]. Of two members
+    /// Returns how often the Raft configuration has changed. Of two members
     /// that each believe to have the only vote, the one with the lower number has an old disk.
     #[must_use]
     pub fn reconfigurations(&self) -> u64 {
@@ -117,7 +105,7 @@ impl Membership {
     }
 
     /// Returns the Raft term in which the cluster was created, once its members are recorded. It is 0
-    /// for a cluster that was created below [`level::HEALING`].
+    /// if the release that created the cluster did not record it.
     #[must_use]
     pub fn creation_term(&self) -> Option<u64> {
         self.configuration.as_ref().map(|_| self.creation_term)
@@ -165,7 +153,7 @@ impl Membership {
         self.processes.get(&member).copied()
     }
 
-    /// Returns whether a new owner starts at the marks in memory instead of the horizons in the log.
+    /// Returns whether the marks protect against replays. No owner serves before they do.
     #[must_use]
     pub const fn uses_marks(&self) -> bool {
         self.uses_marks
@@ -191,7 +179,7 @@ impl Membership {
 
     fn has_other_full_member(&self, without: MemberId) -> bool {
         let votes = |id| self.configuration.as_ref().is_some_and(|it| it.voters.contains(&id));
-        let counts = |id| id != without && (self.level >= level::SELF_KNOWLEDGE || votes(id));
+        let counts = |id| id != without && (self.rules().keeps_learners() || votes(id));
         self.records().any(|(id, record)| counts(id) && !record.witness)
     }
 
@@ -310,7 +298,7 @@ impl Membership {
         match (joined, begun) {
             (Some(member), _) => {
                 // A learner that kept its record would stay if its removal were cancelled too.
-                if self.level >= level::SELF_KNOWLEDGE {
+                if self.rules().keeps_learners() {
                     self.records.remove(&member);
                 }
                 self.change = Some(MemberChange { add: None, remove: Some(member), ..change });
@@ -354,7 +342,7 @@ impl Membership {
             self.retired.insert(member);
         }
         self.configuration = Some(configuration);
-        if self.level >= level::MACHINE {
+        if self.rules().counts_reconfigurations() {
             self.reconfigurations = self.reconfigurations.saturating_add(1);
         }
         vec![Effect::MembersChanged]
@@ -385,9 +373,9 @@ impl Membership {
 pub enum MemberCommand {
     /// Raises the cluster's feature level to a level that every member supports.
     RaiseLevel(u32),
-    /// Records the initial members from the configuration file.
+    /// Records the initial members from the configuration file. Only earlier releases write this.
     Record(Vec<(MemberId, MemberRecord)>),
-    /// Records the initial members too, and distinguishes the new cluster from any earlier one.
+    /// Records the initial members, and distinguishes the new cluster from any earlier one.
     Create {
         /// The proposing leader's Raft term, which is never 0.
         term: u64,
@@ -406,8 +394,8 @@ pub enum MemberCommand {
     /// Records in the Raft log the members' newly started daemon processes from which the active
     /// node has heard.
     Started(Vec<(MemberId, ProcessIdentity)>),
-    /// Replaces the inbound horizons by marks for all later owners. Only the listed processes, which
-    /// have a copy of the marks, stay registered.
+    /// Makes all later owners start at the marks. Only the listed processes stay registered, and only
+    /// earlier releases list any.
     UseMarks(Vec<(MemberId, ProcessIdentity)>),
     /// Replaces a member's addresses and preference with those that the member advertises.
     Update(MemberId, MemberRecord),
@@ -419,23 +407,6 @@ pub enum MemberCommand {
     Revocation(crate::RevocationCommand),
     /// Changes the tokens or the listener of the HTTPS API.
     Api(crate::ApiCommand),
-}
-
-impl MemberCommand {
-    /// Returns whether the command may be written only from [`level::SELF_KNOWLEDGE`] on.
-    pub(crate) fn needs_self_knowledge(&self) -> bool {
-        match self {
-            Self::Update(..)
-            | Self::Create { .. }
-            | Self::Joined(_)
-            | Self::Invitation(_)
-            | Self::Revocation(_)
-            | Self::Api(_) => true,
-            Self::Record(members) => members.iter().any(|(_, it)| it.needs_self_knowledge()),
-            Self::Begin { add, .. } => add.iter().any(|(_, it)| it.needs_self_knowledge()),
-            Self::RaiseLevel(_) | Self::Cancel | Self::Started(_) | Self::UseMarks(_) => false,
-        }
-    }
 }
 
 impl State {

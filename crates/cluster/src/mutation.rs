@@ -28,19 +28,12 @@ pub enum Mutation {
     /// A bug injected in simulations: a takeover grants the predecessor's outbound sequence numbers
     /// again.
     RangeReused,
-    /// A bug injected in simulations: a failover does not raise the lower bound for inbound ESP
-    /// sequence numbers, so the new active node accepts packets that its predecessor may have
-    /// accepted.
-    FloorNotMoved,
     /// A bug injected in simulations: a leader assumes that its log is complete, regardless of
     /// which members elected it.
     ContinuityAssumed,
     /// A bug injected in simulations: a worker gets outbound sequence numbers when they are
     /// requested, before they are committed.
     RangeNotCommitted,
-    /// A bug injected in simulations: a worker accepts inbound sequence numbers above the granted
-    /// limit (horizon).
-    HorizonIgnored,
     /// A bug injected in simulations: an IKE message is sent before the change on which it depends
     /// is committed.
     SentBeforeCommit,
@@ -69,15 +62,6 @@ pub enum Mutation {
     /// A bug injected in simulations: a takeover grants the predecessor's last outbound sequence
     /// number again.
     RangeOneBack,
-    /// A bug injected in simulations: a failover sets the lower bound for inbound ESP sequence
-    /// numbers one too low, so one packet can be replayed.
-    FloorOneShort,
-    /// A bug injected in simulations: after a switchover, the last used outbound sequence number is
-    /// used again.
-    SettledOneBack,
-    /// A bug injected in simulations: after a switchover, the last accepted packet counts as not
-    /// received.
-    EdgeOneBack,
     /// A bug injected in simulations: a new active node treats the last IV of an IKE SA as unused.
     /// All `Ike...` mutations are in `holdfast_ike`.
     IkeIvBehind,
@@ -221,13 +205,15 @@ pub enum Mutation {
     PortsBelongToTunnel,
     /// One host's refused connections can keep all NAT ports of its site (`holdfast_datapath`).
     RefusedMappingsKeepPorts,
+    /// A leader that migrates a state from before the marks keeps the keys of its Child SAs.
+    MigrationKeepsKeys,
 }
 
 impl Mutation {
     /// The deliberate bugs that the simulator's seeds detect. Directed tests and the reference model
     /// of access detect the others.
     #[cfg(any(test, feature = "testing"))]
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 53] = [
         Self::LeaseIgnored,
         Self::PromiseIgnored,
         Self::QuarantineSkipped,
@@ -236,10 +222,8 @@ impl Mutation {
         Self::EntrySkipped,
         Self::IncarnationForgotten,
         Self::RangeReused,
-        Self::FloorNotMoved,
         Self::ContinuityAssumed,
         Self::RangeNotCommitted,
-        Self::HorizonIgnored,
         Self::SentBeforeCommit,
         Self::SelectorsIgnored,
         Self::NotAnnounced,
@@ -250,8 +234,6 @@ impl Mutation {
         Self::LeaseStretched,
         Self::OldVotersUncounted,
         Self::RangeOneBack,
-        Self::FloorOneShort,
-        Self::EdgeOneBack,
         Self::IkeIvBehind,
         Self::IkeAnswerForgotten,
         Self::IkeAnsweredBehind,

@@ -10,10 +10,10 @@
 
 use crate::digest::{Digest, Mixer};
 use crate::record_map::RecordMap;
-use crate::sessions::HolderRule;
+
 use crate::{
     CodecError, Effect, IkeSpi, Mutation, NatHolding, PortRange, Refusal, SessionChange,
-    SessionPeer, SessionStep, State, level, limits, mutated,
+    SessionPeer, SessionStep, State, limits, mutated,
 };
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -274,10 +274,7 @@ impl State {
             self.leave_ports_to_site(IkeSpi(change.ike));
         }
 
-        let rule = match self.membership.level() {
-            level::SERVERS.. => Some(HolderRule::BySite(&self.nat)),
-            level => (level >= level::NAT).then_some(HolderRule::Fixed(&self.nat)),
-        };
+        let rule = self.membership.rules().holder_rule(&self.nat);
         self.sessions.apply(epoch, change, is_new, rule);
 
         match &change.step {
@@ -294,7 +291,7 @@ impl State {
 
     /// Lets the site's next session find the ports of a session that is about to end.
     fn leave_ports_to_site(&mut self, ike: IkeSpi) {
-        if self.membership.level() >= level::SERVERS
+        if self.membership.rules().gives_ports_to_sites()
             && let Some(holder) = self.sessions.holder_of(ike)
             && let Some(peer) = self.sessions.peer_of(ike)
         {
@@ -303,7 +300,7 @@ impl State {
     }
 
     fn unite_site(&mut self, epoch: u64, unix_s: u64, peer: &SessionPeer) -> Vec<Effect> {
-        if self.membership.level() < level::SERVERS {
+        if !self.membership.rules().gives_ports_to_sites() {
             return Vec::new();
         }
 

@@ -70,7 +70,7 @@ mod tests {
     fn restricted_ca_takes_keys_only_from_remaining_members_and_ends_with_its_retirement() {
         let mut state = State::new();
         let records = [1, 2, 3].map(|id| (MemberId(id), MemberRecord::default()));
-        state.apply(1, &Command::Members(MemberCommand::RaiseLevel(level::CONTAINMENT)));
+        state.apply(1, &Command::Members(MemberCommand::RaiseLevel(level::FLOOR)));
         state.apply(2, &Command::Members(MemberCommand::Record(records.into())));
         let mut keys_after = |command| {
             state.apply(state.applied() + 1, &Command::Members(MemberCommand::Revocation(command)));

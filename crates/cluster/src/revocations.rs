@@ -11,7 +11,7 @@
 use crate::effect::{Effect, Refusal};
 use crate::wire::{CaHistory, Revocations, Revoked};
 use crate::{
-    IkeSpi, MemberId, RevocationCommand, SessionStep, State, StateChange, TargetId, level, limits,
+    IkeSpi, MemberId, RevocationCommand, SessionStep, State, StateChange, TargetId, limits,
 };
 use std::collections::BTreeMap;
 
@@ -177,9 +177,9 @@ impl State {
     /// Notes that the exposed secret is replaced, and numbers the IKE SAs that must be rekeyed.
     pub(crate) fn begin_renewal(&mut self) {
         let renewal = self.applied();
-        // Earlier releases number all SAs at once, and every member must reach the same state.
-        let is_paced =
-            self.membership.level() >= level::MACHINE && self.ike_sas.len() > NUMBERED_PER_ENTRY;
+
+        let is_paced = self.membership.rules().numbers_exposed_sas_in_batches()
+            && self.ike_sas.len() > NUMBERED_PER_ENTRY;
         let revocations = &mut self.membership.revocations;
         (revocations.is_secret_exposed, revocations.renewal) = (false, renewal);
         if self.exposed == 0 {

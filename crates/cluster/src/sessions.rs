@@ -79,7 +79,7 @@ impl<K> Digest<K> for Session {
         let Self { peer, usage, .. } = self;
         let numbers = [usage.ike, usage.updated_s, usage.end_s, usage.bytes_in, usage.bytes_out];
         let mixer = numbers.into_iter().fold(Mixer::new(usage.id), Mixer::word);
-        // Without these fields, releases below level `NAT` compute the same digest.
+        // An older state lacks these fields, and must keep its hash.
         let mixer = if usage.peer_digest == 0 { mixer } else { mixer.word(usage.peer_digest) };
         let mixer = if usage.last_packet_s == 0 { mixer } else { mixer.word(usage.last_packet_s) };
         let ports = usage.nat.iter().flat_map(|it| [it.address, it.first_block, it.blocks]);
@@ -221,8 +221,8 @@ impl Sessions {
     }
 
     /// Applies a change to a VPN session under the active node of Raft term `epoch`. `is_new` is
-    /// false if the IKE SA had Child SAs before this Raft log entry. `nat` is `None` below the
-    /// feature level that has NAT.
+    /// false if the IKE SA had Child SAs before this Raft log entry. `nat` is `None` in a log
+    /// from before source NAT.
     pub(crate) fn apply(
         &mut self,
         epoch: u64,

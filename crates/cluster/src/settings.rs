@@ -173,21 +173,17 @@ pub struct ChangeMetadata {
     /// Whether users stay connected even if the configuration change revokes their credentials.
     pub keep_connected: bool,
     /// Whether the replicated state records which earlier unconfirmed revisions are rolled back
-    /// with this configuration change, and whose logins it revokes. The owner sets this from
-    /// feature level [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
+    /// with this configuration change, and whose logins it revokes. Only old log entries lack it.
     pub is_tracked: bool,
     /// The local user who made the configuration change, and the member that received it. The text
-    /// is empty for automatic changes, and below feature level [`crate::level::SESSION_LOG`].
+    /// is empty for automatic changes, and in old log entries.
     pub author: String,
-    /// Whether an operator's change restores an earlier revision. It is recorded from feature level
-    /// [`crate::level::MACHINE`] on.
+    /// Whether an operator's change restores an earlier revision. Old log entries do not say.
     pub is_rollback: Option<bool>,
     /// Whether the change neither confirms the trial before it nor is rolled back with that trial.
-    /// Its revision repeats the trial's `confirm_within_s`. Set from feature level
-    /// [`crate::level::HISTORY`] on.
+    /// Its revision repeats the trial's `confirm_within_s`.
     pub keeps_trial: bool,
-    /// A number that identifies the file from which the change was applied, or 0. Set from feature
-    /// level [`crate::level::HISTORY`] on.
+    /// A number that identifies the file from which the change was applied, or 0.
     pub file_id: u64,
 }
 
@@ -794,7 +790,7 @@ impl State {
         index: u64,
         command: &SettingsCommand,
     ) -> Result<Vec<Effect>, Refusal> {
-        let most = SettingsLimits::at(self.membership.level());
+        let most = self.membership.rules().settings_limits();
         // Copy on write, so that existing readers keep the previous settings.
         Arc::make_mut(&mut self.settings).apply(index, command, most)
     }

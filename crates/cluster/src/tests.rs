@@ -1,5 +1,6 @@
 //! Tests of the state machine through its public API, and property tests of its invariants.
 
+use crate::past::{HorizonKind, Settlement};
 use crate::*;
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_crypto::SecretBytes;
@@ -19,7 +20,6 @@ mod nat_holders;
 mod records;
 mod retired_keys;
 mod settle;
-mod unknown_fields;
 
 const IKE: IkeSpi = IkeSpi(0x1111_2222_3333_4444);
 const SECRET: u8 = 0xC5;
@@ -59,13 +59,7 @@ fn parameters(inbound: u32, esn: bool) -> ChildSaParameters {
 
 fn put_ike(spi: IkeSpi) -> StateChange {
     let state = SecretBytes::new(vec![SECRET; 64]);
-    StateChange::PutIkeSa {
-        spi,
-        connection: "branch".to_owned(),
-        state,
-        login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
-    }
+    StateChange::PutIkeSa { spi, connection: "branch".to_owned(), state, login_revision: 0 }
 }
 
 fn put_child(ike: IkeSpi, parameters: ChildSaParameters) -> StateChange {
@@ -73,7 +67,7 @@ fn put_child(ike: IkeSpi, parameters: ChildSaParameters) -> StateChange {
         ike,
         parameters: Box::new(parameters),
         replaces: None,
-        unknown_fields: UnknownFields::NONE,
+        encrypted_keys: None,
     }
 }
 
@@ -152,7 +146,7 @@ fn new_child_sa_gets_its_first_esp_sequence_number_range_without_a_separate_requ
     let (log, _) = with_children();
     let child = log.child(0x1000);
     assert_eq!(child.outbound(), SequenceRange::new(1, 1 + numbers::INITIAL_OUTBOUND_PACKETS));
-    assert_eq!((child.floor, child.horizon), (0, numbers::INITIAL_HORIZON_PACKETS));
+    assert_eq!((child.ambiguous_up_to, child.inbound_high), (0, 128));
     assert_eq!(child.ike, IKE);
 }
 
@@ -169,8 +163,8 @@ fn failover_gives_every_child_sa_fresh_sequence_numbers_in_one_raft_log_entry() 
             old.outbound_high + numbers::INITIAL_OUTBOUND_PACKETS,
         );
         assert_eq!(new.outbound(), range, "behind everything the predecessor had");
-        assert_eq!(new.floor, old.horizon, "what it may have accepted is refused");
-        assert_eq!(new.horizon, old.horizon + numbers::INITIAL_HORIZON_PACKETS);
+        assert_eq!(new.ambiguous_up_to, old.inbound_high, "what it may have accepted is refused");
+        assert_eq!(new.inbound_high, old.inbound_high + 128);
     }
 }
 
@@ -207,11 +201,12 @@ fn allocating_esp_sequence_numbers_extends_the_outbound_range_and_the_inbound_li
         [Effect::Granted { spi: spi(0x1000), range: SequenceRange::new(high, high + 1_000) }]
     );
     assert_eq!(log.child(0x1000).outbound(), SequenceRange::new(1, high + 1_000));
-    let horizon = log.child(0x1000).horizon + 64;
+    let horizon = log.child(0x1000).inbound_high + 64;
     assert_eq!(
         log.grant(first, spi(0x1000), Direction::Inbound, 64),
-        [Effect::HorizonMoved { spi: spi(0x1000), horizon }]
+        [Effect::ReceivedBytesRecorded(spi(0x1000))]
     );
+    assert_eq!(log.child(0x1000).inbound_high, horizon);
 }
 
 #[test]
@@ -364,7 +359,6 @@ fn redirected_child_sa_gets_the_new_peer_address_and_keeps_its_sequence_numbers(
     let unknown = log.change(first, vec![redirect(0x7000, true)]);
     assert_eq!(unknown, [Effect::Refused(Refusal::UnknownChildSa(spi(0x7000)))]);
     let command = Command::Ike { owner: first, changes: vec![redirect(0x1000, false)] };
-    assert_eq!(command.level(), level::REDIRECTION);
 }
 
 #[test]
@@ -399,7 +393,6 @@ fn record_of_an_agent_survives_the_raft_log_and_a_snapshot_until_it_is_removed()
     let (mut state, target) = (State::new(), TargetId(4));
     for (index, installed) in [(1, true), (2, false)] {
         let command = Command::SetAgent { target, installed };
-        assert_eq!(command.level(), level::SELF_KNOWLEDGE);
         state.apply(index, &Command::decode(&command.encode().unwrap()).unwrap());
         assert_eq!(State::restore(&state.snapshot()).unwrap().has_agent(target), installed);
     }
@@ -409,7 +402,6 @@ fn record_of_an_agent_survives_the_raft_log_and_a_snapshot_until_it_is_removed()
 fn backend_drain_deadline_survives_the_raft_log_and_a_snapshot_until_it_is_cancelled() {
     let (mut log, target) = (Log::default(), TargetId(4));
     let drain = Command::DrainUntil { target, unix_s: 77 };
-    assert_eq!(drain.level(), level::SAFE_OPERATIONS);
     assert_eq!(Command::decode(&drain.encode().unwrap()).as_ref(), Ok(&drain));
     for draining in [true, false] {
         assert_eq!(log.apply(&drain), [Effect::TargetChanged { target, draining: true }]);
@@ -466,15 +458,9 @@ fn replicated_state_rejects_oversized_sa_changes() {
         connection: long,
         state: SecretBytes::default(),
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     };
-    let big = StateChange::PutIkeSa {
-        spi: IKE,
-        connection: String::new(),
-        state,
-        login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
-    };
+    let big =
+        StateChange::PutIkeSa { spi: IKE, connection: String::new(), state, login_revision: 0 };
     let mut many = parameters(0x5000, true);
     many.selectors.remote =
         vec![TrafficSelector::host(Ipv4Addr::LOCALHOST); limits::SELECTORS_MAX + 1];
@@ -518,13 +504,8 @@ fn cluster_state_decoding_distinguishes_newer_formats_from_corrupt_data() {
 #[test]
 fn encoding_an_oversized_raft_log_command_fails() {
     let state = SecretBytes::new(vec![1; limits::IKE_STATE_BYTES_MAX]);
-    let put = StateChange::PutIkeSa {
-        spi: IKE,
-        connection: String::new(),
-        state,
-        login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
-    };
+    let put =
+        StateChange::PutIkeSa { spi: IKE, connection: String::new(), state, login_revision: 0 };
     let command = Command::Ike { owner: owner(1, 1, 1), changes: vec![put; 5] };
     assert!(matches!(command.encode(), Err(CodecError::TooLarge(_))));
 }
@@ -702,10 +683,13 @@ proptest! {
         for (command, honest) in commands {
             let command = by_present_owner(&state, command, honest);
             let effects = state.apply(state.applied() + 1, &command);
+            let is_settled = matches!(command, Command::Settle { .. }) && effects.is_empty();
+            if is_settled && state.settlement == Settlement::Complete {
+                give_back(&mut granted, &state);
+            }
             for effect in &effects {
                 match effect {
-                    Effect::Settled(Settlement::Complete) => give_back(&mut granted, &state),
-                    Effect::ChildRemoved(spi) => drop(granted.remove(spi)),
+ Effect::ChildRemoved(spi) => drop(granted.remove(spi)),
                     Effect::ChildInstalled(spi) => {
                         let child = state.child(*spi);
                         // Removed again by a later change of the same entry.
@@ -732,13 +716,13 @@ proptest! {
             let command = by_present_owner(&state, command, honest);
             let effects = state.apply(state.applied() + 1, &command);
             for child in state.children() {
-                prop_assert!(child.floor <= child.horizon);
+                prop_assert!(child.ambiguous_up_to <= child.inbound_high);
                 prop_assert!(state.ike_sa(child.ike).is_some());
                 let spi = child.parameters.inbound_spi;
                 prop_assert!(state.children_of(child.ike).any(|known| known == spi));
                 let replaced = effects.contains(&Effect::ChildInstalled(spi));
                 if let Some(old) = before.child(spi).filter(|_| !replaced) {
-                    prop_assert!(child.floor >= old.floor && child.horizon >= old.horizon);
+                    prop_assert!(child.ambiguous_up_to >= old.ambiguous_up_to && child.inbound_high >= old.inbound_high);
                     prop_assert!(child.outbound_high >= old.outbound_high);
                 }
             }
@@ -782,7 +766,7 @@ fn rekeyed_child_sa_counts_as_known_to_the_peer_only_once_the_old_sa_is_deleted(
             ike: IKE,
             parameters: rekeyed,
             replaces,
-            unknown_fields: UnknownFields::NONE,
+            encrypted_keys: None,
         }],
     );
     let known = |state: &State| {

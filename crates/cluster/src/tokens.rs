@@ -70,7 +70,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::{
-        Command, Effect, MemberCommand, MemberId, MemberRecord, RevocationCommand, Revoked, level,
+        Command, Effect, MemberCommand, MemberId, MemberRecord, RevocationCommand, Revoked,
     };
 
     fn apply(state: &mut State, command: MemberCommand) -> Vec<Effect> {
@@ -92,7 +92,6 @@ mod tests {
     #[test]
     fn api_tokens_are_limited_and_only_an_expired_one_gives_up_its_name_and_room() {
         let mut state = State::new();
-        assert_eq!(Command::Members(create("0", 0)).level(), level::TOKENS);
         for number in 0..limits::API_TOKENS_MAX {
             assert_eq!(apply(&mut state, create(&number.to_string(), 0)), []);
         }

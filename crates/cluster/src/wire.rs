@@ -1,9 +1,7 @@
 //! The wire format of commands and snapshots, whose types are generated from `proto/log.proto`.
 //!
 //! Fields are only ever added, and field numbers are never reused. A change that an older member
-//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in `WithUnknownFields` preserve the
-//! fields of newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field,
-//! so that an unknown field from a command is also valid in a snapshot.
+//! must not ignore raises [`VERSION_MAJOR`].
 
 use zeroize::Zeroize;
 

@@ -3,7 +3,7 @@
 use crate::input::Input;
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, MESSAGE_BYTES_MAX, Order, Output, Replicator, View};
+use holdfast_marks::{MESSAGE_BYTES_MAX, Order, Output, Replicator, View};
 use holdfast_packet::Nanos;
 
 /// Lets two replicators lead in turn, and alters the messages between them. Whatever a replicator has
@@ -13,8 +13,6 @@ pub(crate) fn marks(bytes: &[u8]) {
     let view = View {
         configuration: Configuration::of_voters(ids),
         registered: ids.map(|id| (id, id.0)).into(),
-        needs_horizons: false,
-        encoding: Encoding::Incremental,
     };
     let mut replicators = ids.map(|id| Replicator::new(id, id.0, Vec::new()));
     replicators.iter_mut().for_each(|it| it.handle_order(now, Order::View(view.clone())));

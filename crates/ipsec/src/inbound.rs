@@ -2,7 +2,7 @@
 //! 3.4).
 //!
 //! ```text
-//!   sequence   0 ........... floor .............. right edge ......... horizon ...........
+//!   sequence   0 ........... floor .............. right edge ...... volume limit .........
 //!              a previous owner   | tracked by the          | new      | beyond the SA's
 //!              may have accepted  | replay window           |          | volume lifetime
 //!   result     Ambiguous, TooOld  | Replayed, TooOld, OK    | OK       | HorizonExceeded
@@ -40,7 +40,7 @@ pub struct InboundSa {
     /// The highest sequence number that may have been used before this SA was installed here.
     /// Packets up to this number take the slow path.
     initial_edge: u64,
-    horizon: u64,
+    volume_limit: u64,
     window: ReplayWindow,
     mode: Mode,
     width: Width,
@@ -100,9 +100,9 @@ impl InboundSa {
     /// Creates the inbound SA of a Child SA.
     ///
     /// `floor` is the highest sequence number that a previous owner may have accepted (0 for a new
-    /// SA). `horizon` is the highest sequence number that the SA's volume lifetime allows.
+    /// SA). `volume_limit` is the highest sequence number that the SA's volume lifetime allows.
     #[must_use]
-    pub fn new(parameters: &ChildSaParameters, floor: u64, horizon: u64) -> Self {
+    pub fn new(parameters: &ChildSaParameters, floor: u64, volume_limit: u64) -> Self {
         let (key, salt) = parameters.inbound_key.expand();
         let selectors = parameters.selectors.clone();
         let shares = !parameters.mode.is_transport() && selectors.has_remote_networks();
@@ -123,7 +123,7 @@ impl InboundSa {
             spi: parameters.inbound_spi,
             salt,
             initial_edge: floor,
-            horizon: horizon.max(floor),
+            volume_limit: volume_limit.max(floor),
             window: ReplayWindow::with_edge(parameters.window_packets, floor),
             width: Width::from_esn(parameters.esn),
             packets: 0,
@@ -232,10 +232,10 @@ impl InboundSa {
     }
 
     /// Resets the SA to a replay window that is full up to `mark`, and to new bounds (`floor` and
-    /// `horizon`) for acceptable sequence numbers. Clears the counters and keeps the key.
-    pub fn restart(&mut self, floor: u64, mark: u64, horizon: u64) {
+    /// `volume_limit`) for acceptable sequence numbers. Clears the counters and keeps the key.
+    pub fn restart(&mut self, floor: u64, mark: u64, volume_limit: u64) {
         (self.floor, self.initial_edge) = (floor, floor.max(mark));
-        self.horizon = horizon.max(floor).max(mark);
+        self.volume_limit = volume_limit.max(floor).max(mark);
         self.window.set_edge(mark);
         // A replay from below the floor is authentic, and must not lower the SA's mark.
         self.authenticated = mark;
@@ -245,7 +245,7 @@ impl InboundSa {
     /// Runs the checks that are possible before decryption. Does not change the SA, because the
     /// packet may be forged.
     ///
-    /// Sequence numbers at or below the floor or above the horizon can pass this step.
+    /// Sequence numbers at or below the floor or above the volume limit can pass this step.
     /// [`finish`](Self::finish) rejects them once it is known whether the packet is authentic.
     ///
     /// # Errors
@@ -374,8 +374,8 @@ impl InboundSa {
     }
 
     /// Sets the highest sequence number that the SA accepts.
-    pub fn set_horizon(&mut self, horizon: u64) {
-        self.horizon = horizon.max(self.initial_edge);
+    pub fn set_volume_limit(&mut self, volume_limit: u64) {
+        self.volume_limit = volume_limit.max(self.initial_edge);
     }
 
     /// Returns the identifier under which the SA's highest sequence number is replicated.
@@ -398,10 +398,10 @@ impl InboundSa {
         self.window.right_edge()
     }
 
-    /// Returns the inbound SA's horizon: the highest ESP sequence number that it may accept.
+    /// Returns the inbound SA's volume limit: the highest ESP sequence number that it may accept.
     #[must_use]
-    pub const fn horizon(&self) -> u64 {
-        self.horizon
+    pub const fn volume_limit(&self) -> u64 {
+        self.volume_limit
     }
 
     /// Returns the floor: the highest sequence number that a previous owner may have accepted.
@@ -530,7 +530,7 @@ impl InboundSa {
         if !authentic {
             return Err(DropReason::IcvMismatch);
         }
-        if opening.sequence() > self.horizon {
+        if opening.sequence() > self.volume_limit {
             self.note_authenticated(opening.sequence());
             return Err(DropReason::HorizonExceeded);
         }

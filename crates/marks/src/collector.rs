@@ -81,13 +81,8 @@ impl Collector {
         self.workers.iter().any(|worker| worker.cells.queued() != worker.collected)
     }
 
-    /// Copies the changed marks into the table and passes them to `each`. Returns the tickets that
-    /// the table then covers.
-    pub(crate) fn collect(
-        &mut self,
-        table: &mut Table,
-        mut each: impl FnMut(SaId, u64),
-    ) -> Option<Vec<u64>> {
+    /// Copies the changed marks into the table. Returns the tickets that the table then covers.
+    pub(crate) fn collect(&mut self, table: &mut Table) -> Option<Vec<u64>> {
         for worker in &mut self.workers {
             worker.collected = worker.cells.queued();
 
@@ -106,7 +101,6 @@ impl Collector {
                     Some(slot) => copy.slot = slot,
                     None => self.has_overflowed = true,
                 }
-                each(copy.sa, copy.mark);
             }
         }
 

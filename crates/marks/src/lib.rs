@@ -58,7 +58,6 @@ mod waits;
 
 pub use message::{MESSAGE_BYTES_MAX, is_message};
 pub use replicator::{BATCH_INTERVAL_US, Replicator};
-pub use table::Encoding;
 
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated};
 use holdfast_ipsec::SaId;
@@ -70,14 +69,10 @@ pub type Marks = Vec<(SaId, u64)>;
 /// The facts from the applied log that decide when a batch is released.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// The members that mirror the table. Below the feature level of marks, this member alone.
+    /// The members that mirror the table.
     pub configuration: Configuration,
     /// The registered process of each member.
     pub registered: BTreeMap<MemberId, u64>,
-    /// Whether a successor would still start at the horizons in the log; see [`Report::Uncovered`].
-    pub needs_horizons: bool,
-    /// The most compact encoding that all members can read.
-    pub encoding: Encoding,
 }
 
 impl View {
@@ -110,8 +105,6 @@ pub enum Order {
     Follow,
     /// Collect a batch, and report [`Report::Flushed`] with this number once it is released.
     Flush(u64),
-    /// Note that committed horizons cover the last [`Report::Uncovered`].
-    Covered,
     /// Remove the marks of SAs whose deletion is committed.
     Forget(Vec<SaId>),
     /// Add the marks of this member's previous process to the table at the next [`Order::Lead`].
@@ -131,8 +124,6 @@ pub enum Report {
     Silent(MemberId),
     /// The answer to the latest [`Order::Flush`].
     Flushed(u64),
-    /// Packets with these marks wait until [`Order::Covered`].
-    Uncovered(Marks),
     /// Some recent marks, for display only. Every member reports them, whatever the term.
     Sample(Marks),
     /// A majority still acknowledges batches. This is repeated unless the owner is the only voter.

@@ -166,16 +166,11 @@ impl Link {
 
     /// Encodes a request for the spare connection: all unacknowledged marks, or a probe if those
     /// have been repeated. It reuses a serial number, so dropping it does not affect other requests.
-    pub(crate) fn repeat(
-        &mut self,
-        now: Nanos,
-        table: &mut Table,
-        encoding: Encoding,
-    ) -> Option<Vec<u8>> {
+    pub(crate) fn repeat(&mut self, now: Nanos, table: &mut Table) -> Option<Vec<u8>> {
         let ((process, held), oldest) = (self.heard?, self.in_flight.front()?);
         let (serial, body) = match self.repeat {
             Some(repeat) => (repeat.serial, Body::Probe),
-            None => (self.serial, Body::Update(process, table.since(held, encoding))),
+            None => (self.serial, Body::Update(process, table.since(held, Encoding::Incremental))),
         };
 
         let pause_ns = REPEAT_PAUSE_NS.max(now.since(oldest.at) / 4);

@@ -9,7 +9,7 @@ use crate::waits::LongestWait;
 use crate::{Bottleneck, Marks, Order, Output, Report, View};
 use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_datapath::MarkCells;
-use holdfast_ipsec::SaId;
+
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -50,11 +50,6 @@ struct Lead {
     is_open: bool,
     /// The batch that answers an [`Order::Flush`], and the order's number.
     flush: Option<(u64, u64)>,
-    /// The marks for the next [`Report::Uncovered`].
-    uncovered: BTreeMap<SaId, u64>,
-    /// The batch of the unanswered [`Report::Uncovered`].
-    covering: Option<u64>,
-    covered: u64,
     /// The batch whose wait is being measured, and its time.
     timed: Option<(u64, Nanos)>,
     wait_us: u64,
@@ -160,15 +155,12 @@ impl Replicator {
                 lead.flush = Some((self.table.version().batch.saturating_add(1), number));
                 self.collect(now);
             }
-            (Order::Covered, Role::Leading(lead)) => {
-                lead.covered = lead.covering.take().unwrap_or(lead.covered);
-            }
             (Order::Forget(sas), Role::Leading(_)) => {
                 self.collect(now);
                 sas.into_iter().for_each(|sa| self.table.remove(sa));
             }
             // A newer leader has deposed this member, which its controller will learn from Raft.
-            (Order::Lead | Order::Flush(_) | Order::Covered | Order::Forget(_), _) => {}
+            (Order::Lead | Order::Flush(_) | Order::Forget(_), _) => {}
         }
     }
 
@@ -206,8 +198,8 @@ impl Replicator {
             self.links.entry(member).or_default();
         }
         let Role::Leading(lead) = &mut self.role else { return };
-        let is_alone = configuration.reached(|member| (member == self.id).then_some(())).is_some();
-        let is_open = is_alone && !self.view.needs_horizons;
+        let is_open = configuration.reached(|member| (member == self.id).then_some(())).is_some();
+
         match (std::mem::replace(&mut lead.is_open, is_open), is_open) {
             (false, true) => {
                 self.workers.open(|worker| self.outputs.push_back(Output::Wake(worker)))
@@ -226,11 +218,7 @@ impl Replicator {
         let answering = self.links.values().filter(|link| !link.is_silent(now));
         self.table.trim_journal(answering.flat_map(Link::bases));
 
-        let tickets = self.workers.collect(&mut self.table, |sa, mark| {
-            if self.view.needs_horizons {
-                lead.uncovered.insert(sa, mark);
-            }
-        });
+        let tickets = self.workers.collect(&mut self.table);
         (lead.collected_at, lead.is_rest_fixed) = (now, false);
 
         let (Some(tickets), number) = (tickets, self.table.version().batch) else { return };
@@ -347,7 +335,7 @@ impl Replicator {
         if is_due(self.batch_due()) {
             self.collect(now);
         }
-        self.cover();
+
         self.release(now);
         let mut links = std::mem::take(&mut self.links);
         let mut deltas = BTreeMap::new();
@@ -363,7 +351,7 @@ impl Replicator {
             let is_repeated = is_due(self.repeat_due(link));
             let update_due = self.update_due(link).map(|due| if is_repeated { now } else { due });
             if is_repeated {
-                let request = link.repeat(now, &mut self.table, self.view.encoding);
+                let request = link.repeat(now, &mut self.table);
                 self.outputs.extend(request.map(|bytes| Output::Repeat(*member, bytes)));
             }
 
@@ -373,7 +361,7 @@ impl Replicator {
                 _ if is_unread && link.is_idle() => Body::Read(self.table.version()),
                 Some((process, _)) if is_due(update_due) => {
                     // Members that keep up have the same base, and share one encoded delta.
-                    let encode = || self.table.since(link.sent, self.view.encoding);
+                    let encode = || self.table.since(link.sent, Encoding::Incremental);
                     Body::Update(process, deltas.entry(link.sent).or_insert_with(encode).clone())
                 }
                 None if link.is_idle() => Body::Probe,
@@ -388,19 +376,6 @@ impl Replicator {
             let sample = Some(self.table.sample()).filter(|marks| !marks.is_empty());
             self.outputs
                 .extend(sample.map(|marks| Output::Report(self.term, Report::Sample(marks))));
-        }
-    }
-
-    /// Asks the controller for the horizons that the collected marks need.
-    fn cover(&mut self) {
-        let Role::Leading(lead) = &mut self.role else { return };
-        let batch = self.table.version().batch;
-        if !self.view.needs_horizons || lead.covering.is_none() && lead.uncovered.is_empty() {
-            lead.covered = batch;
-        } else if lead.covering.is_none() {
-            lead.covering = Some(batch);
-            let marks = std::mem::take(&mut lead.uncovered).into_iter().collect();
-            self.outputs.push_back(Output::Report(self.term, Report::Uncovered(marks)));
         }
     }
 
@@ -430,8 +405,7 @@ impl Replicator {
         let held = self.view.configuration.reached(|member| self.batch_of(member));
         let (Some(held), Role::Leading(lead)) = (held, &mut self.role) else { return };
         let mut newest = None;
-        while let Some(batch) = lead.batches.pop_front_if(|it| it.number <= held.min(lead.covered))
-        {
+        while let Some(batch) = lead.batches.pop_front_if(|it| it.number <= held) {
             lead.longest_wait.note(now, batch.collected_at);
             newest = Some(batch);
         }

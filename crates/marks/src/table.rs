@@ -49,10 +49,9 @@ pub(crate) struct Delta {
 }
 
 /// The ways in which a delta may describe a higher mark.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Encoding {
-    /// By the mark itself, which every release can read.
-    #[default]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    /// By the mark itself, as in the answer to a new leader.
     Absolute,
     /// By the amount by which it has risen, which takes about a sixth of the bytes.
     Incremental,

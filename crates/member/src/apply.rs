@@ -189,12 +189,7 @@ impl Member {
                 sas.on_child_removed(cx, now, spi);
             }
             Effect::Granted { spi, range } => sas.on_granted(cx, now, ours, spi, range),
-            Effect::HorizonMoved { spi, .. } => sas.note_answered_grant(spi, Direction::Inbound),
-            Effect::Settled(settlement) if ours => {
-                let step = self.succession.on_settled(&mut self.cx, now, settlement);
-                self.abort_handover_on(now, step);
-            }
-            Effect::Settled(_) => {}
+            Effect::ReceivedBytesRecorded(spi) => sas.note_answered_grant(spi, Direction::Inbound),
             Effect::TargetChanged { target, draining } => {
                 tables.balancer.on_drain(target);
                 self.targets.on_drain(cx, now, target);

@@ -28,7 +28,7 @@ use crate::member::Member;
 use crate::networks::frames::parse_ip;
 use crate::routing::{Routing, TunnelId};
 use holdfast_bgp::{Cease, Session};
-use holdfast_cluster::{Bgp, BgpChange, Command, Mutation, level, mutated};
+use holdfast_cluster::{Bgp, BgpChange, Command, Mutation, mutated};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -101,7 +101,6 @@ struct Batch {
 struct Facts<'a> {
     config: &'a MemberConfig,
     revision: u64,
-    level: u32,
     routing: &'a Routing,
     stored: &'a Bgp,
     now: Nanos,
@@ -248,7 +247,7 @@ impl Member {
         Facts {
             config: &self.cx.config,
             revision: self.settings.used(),
-            level: self.cx.level(),
+
             routing: &self.tables.routing,
             stored: self.state().bgp(),
             now,
@@ -260,8 +259,7 @@ impl Member {
     /// the sessions that the latest revision has changed.
     pub(crate) fn speaks_bgp(&self, now: Nanos) -> bool {
         self.cx.is_active_owner(now)
-            && self.cx.level() >= level::ROUTING
-            && !self.succession.is_settling()
+            && !self.succession.is_suspending()
             && !(self.speaker.running.peerings.is_empty() && self.settings.is_catching_up(&self.cx))
     }
 
@@ -295,7 +293,7 @@ impl Member {
             _ => self.speaker.collect(Facts {
                 config: &self.cx.config,
                 revision: self.settings.used(),
-                level: self.cx.level(),
+
                 routing: &self.tables.routing,
                 stored: self.cx.replica.state().bgp(),
                 now,

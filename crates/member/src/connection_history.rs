@@ -9,7 +9,7 @@ use crate::limits;
 use crate::member::Member;
 use holdfast_api::ConnectionState::{self, BgpDown, Disabled, Initiating, Partial, Up};
 use holdfast_cluster::limits::CONNECTION_FAILURE_BYTES_MAX;
-use holdfast_cluster::{Command, ConnectionRecord, Owner, level};
+use holdfast_cluster::{Command, ConnectionRecord, Owner};
 use holdfast_packet::Nanos;
 
 /// The progress of the owner's passes over the connections and their records.
@@ -25,8 +25,8 @@ pub(crate) struct ConnectionHistory {
 }
 
 impl ConnectionHistory {
-    pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
-        (cx.level() >= level::SERVERS).then_some(self.due)
+    pub(crate) const fn due(&self) -> Nanos {
+        self.due
     }
 }
 
@@ -136,8 +136,7 @@ impl Member {
         tally: &Tally,
         recorded: Option<&ConnectionRecord>,
     ) -> u64 {
-        let is_recording = self.cx.is_owner() && self.cx.level() >= level::SERVERS;
-        let noticed = if is_recording { self.ike.unix_s(now) } else { 0 };
+        let noticed = if self.cx.is_owner() { self.ike.unix_s(now) } else { 0 };
         let of_sas = tally.since_unix_s;
 
         let Some(recorded) = recorded else {

@@ -14,7 +14,6 @@ mod points;
 mod report;
 mod schedule;
 
-pub(crate) use deltas::check_level;
 pub use job::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError};
 
 use crate::context::Context;
@@ -22,8 +21,8 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::replacement::{NewConfig, Subscriber};
-use deltas::{Skipped, configured_url};
-use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
+use deltas::configured_url;
+use holdfast_cluster::{Command, CrlCommand, StoredCrl};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
 use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedLists};
@@ -66,10 +65,8 @@ pub(crate) struct CrlKeeper {
     /// distribution point, or the name of the delta CRL that the CRL from either announces.
     urls: BTreeMap<String, Schedule>,
     points: Points,
-    /// The configured URLs whose CRLs announce delta CRLs that are not downloaded.
-    skipped_deltas: BTreeMap<String, Skipped>,
-    /// Whether the cluster's feature level allows replicating delta CRLs.
-    allows_deltas: bool,
+    /// The configured URLs whose CRLs announce a delta CRL without an HTTP or HTTPS URL.
+    skipped_deltas: std::collections::BTreeSet<String>,
     parsed: Arc<ParsedLists>,
     is_parsing: bool,
     is_owner: bool,
@@ -170,12 +167,6 @@ impl CrlKeeper {
             let job = CrlJob::parse(Arc::clone(&self.parsed), cx.replica.state().crls().clone());
             cx.out.push(Output::RunCrlJob(job));
         }
-        if !self.allows_deltas && cx.level() >= level::STRICT_ACCESS {
-            self.allows_deltas = true;
-            self.plan_deltas();
-            // A configured URL may have failed only because it serves a delta CRL.
-            self.retry(|it| it.failure.is_some());
-        }
         self.has_caught_up = cx.is_owner() && !self.holds_logins(cx);
         if std::mem::replace(&mut self.is_owner, cx.is_owner()) != cx.is_owner() {
             self.urls.values_mut().for_each(Schedule::restart);
@@ -239,7 +230,7 @@ impl CrlKeeper {
     /// latest cluster-wide configuration. Otherwise it would remove CRLs that are still needed.
     fn may_change(&self, cx: &Context) -> bool {
         let revision = cx.replica.state().settings().generation();
-        cx.level() >= level::SERVICES && revision > 0 && revision == self.revision
+        revision > 0 && revision == self.revision
     }
 
     /// Removes a replicated CRL that is no longer needed, or sets aside a delta CRL that has lost its
@@ -321,10 +312,6 @@ impl CrlKeeper {
         outcome: Result<Download, DownloadFailure>,
     ) {
         let outcome = match outcome {
-            Ok(delta @ Download { is_delta: true, .. }) if !self.allows_deltas => {
-                cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", delta)));
-                Err(DownloadFailure::below_level())
-            }
             Ok(Download { result, changed: Some(list), .. }) => {
                 if has_room(cx.replica.state().crls(), &url, list.size()) {
                     self.transfer = Transfer::Storing { url, list, result: Some(result), next: 0 };

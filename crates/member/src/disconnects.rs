@@ -18,7 +18,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::scheduler::Budget;
 use crate::succession::messages::MemberMessage;
-use holdfast_cluster::{MemberId, level};
+use holdfast_cluster::MemberId;
 use holdfast_eap::radius::{ErrorCause, Session, SessionFilter};
 use holdfast_ike::{Ike, IkeSpi};
 use holdfast_packet::Nanos;
@@ -172,7 +172,7 @@ impl Disconnects {
                 *sent = Some((owner, now.plus_ms(RESEND_MS)));
                 if owner == cx.config.id {
                     own.push((ticket, filter.clone()));
-                } else if cx.level() >= level::SERVICES {
+                } else {
                     let filter = filter.clone();
                     cx.out.send(owner, &MemberMessage::Disconnect { ticket, filter });
                 }

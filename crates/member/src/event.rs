@@ -337,9 +337,6 @@ pub enum MemberEvent {
         /// The number of frames that were relayed to the new owner during the switchover.
         frames: u64,
     },
-    /// The sequence numbers reported for a switchover contradict the SA records, so the successor
-    /// recovers as after a crash.
-    SettlementVoid,
     /// A command in the Raft log was committed, but the replicated state machine rejected it, as it
     /// does on every member.
     CommandRefused(Refusal),

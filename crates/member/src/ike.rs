@@ -278,14 +278,14 @@ impl Member {
             self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.settings.note_logins(&self.cx, &mut changes);
             let records = records_of(&changes);
-            let changes = crate::sas::reservation::with_reservations(&self.cx, &self.ike, changes);
+            let changes = crate::sas::reservation::with_reservations(&self.cx, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(now, id, steps);
                     self.sas.proposed(id, records);
                 }
                 // This includes records that some member could not read yet. The peer retries.
-                Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {
+                Err(ProposeError::Codec(_) | ProposeError::BelowFloor) => {
                     self.exchanges.outbox.mark_stale()
                 }
                 Err(_) => return self.sas.postpone(&mut self.cx, now),

@@ -13,10 +13,10 @@ use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
-use holdfast_cluster::{Configuration, MemberId, Mutation, level, mutated, small};
+use holdfast_cluster::{MemberId, Mutation, mutated, small};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Bottleneck, Encoding, Order, Output as Action, Replicator, Report, View};
+use holdfast_marks::{Bottleneck, Order, Output as Action, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MarkHolders};
 use std::collections::BTreeMap;
@@ -100,11 +100,6 @@ impl Marks {
         number <= self.flushes.1
     }
 
-    /// Releases the packets that waited for horizons.
-    pub(crate) fn note_covered(&mut self) {
-        self.orders.push(Order::Covered);
-    }
-
     /// Frees the mark of an SA whose deletion is committed, and which no worker has any more.
     pub(crate) fn forget(&mut self, sa: SaId) {
         self.deleted.push(sa);
@@ -134,7 +129,6 @@ impl Marks {
         let is_leading = matches!(self.phase, Phase::Leading(_));
         let configuration = cx.replica.configured_at();
         if is_leading
-            && cx.level() >= level::MARKS
             && self.configuration_flush.is_none_or(|(flushed, _)| flushed != configuration)
         {
             self.configuration_flush = Some((configuration, self.flush()));
@@ -142,10 +136,7 @@ impl Marks {
         if self.deleted.len() >= small(limits::MARKS_FORGOTTEN_TOGETHER, 1) {
             self.orders.push(Order::Forget(std::mem::take(&mut self.deleted)));
         }
-        // The view does not tell, because it has only this member below the feature level of marks.
-        let voting = cx.replica.configuration();
-        let is_only_voter = voting.voters.len() == 1 && !voting.is_joint();
-        if cx.replica.lease_until(now).is_none() || is_leading && is_only_voter {
+        if cx.replica.lease_until(now).is_none() || is_leading && self.is_only_voter() {
             self.progress_at = now;
         }
         // Invariant 4: Raft may still work while the marks do not reach a majority.
@@ -168,18 +159,10 @@ impl Marks {
         if self.viewed.replace(applied) == Some(applied) {
             return;
         }
-        let configuration = match cx.level() {
-            level::MARKS.. => cx.replica.configuration().clone(),
-            _ => Configuration::of_voters([cx.config.id]),
-        };
+        let configuration = cx.replica.configuration().clone();
         let process = |id| Some((id, membership.process(id)?.process));
         let registered = configuration.members().into_iter().filter_map(process).collect();
-        let needs_horizons = !membership.uses_marks();
-        let encoding = match cx.level() {
-            level::SCALE.. => Encoding::Incremental,
-            _ => Encoding::Absolute,
-        };
-        let mut view = View { configuration, registered, needs_horizons, encoding };
+        let mut view = View { configuration, registered };
         if mutated(Mutation::RegisteredWithoutCommit) {
             view.registered.extend(&self.holders.processes);
             self.viewed = None;
@@ -200,8 +183,7 @@ impl Marks {
             return;
         }
         answered.insert(cx.config.id, cx.replica.process());
-        let is_needless = self.view.needs_horizons
-            || cx.ownership.retires_keys()
+        let is_needless = cx.ownership.retires_keys()
             || state.children().len() == 0
             || mutated(Mutation::ContinuityAssumed);
         let may_answer =
@@ -258,7 +240,6 @@ impl Member {
                 let done = marks.configuration_flush.filter(|(_, flush)| *flush <= number);
                 marks.holders.flushed = done.map(|(configuration, _)| configuration);
             }
-            (Report::Uncovered(uncovered), Phase::Leading(_)) => sas.cover(uncovered),
             (Report::Progress { wait_us, longest_us, bottleneck }, Phase::Leading(_)) => {
                 (marks.progress_at, marks.wait_us) = (now, wait_us);
                 (marks.longest_wait_us, marks.bottleneck) = (longest_us, bottleneck);

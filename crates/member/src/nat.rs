@@ -157,7 +157,7 @@ impl Member {
                 serving.granting.sweep(cx.replica.state(), keeper, now);
             }
         }
-        serving.granting.propose(cx, keeper, now, ike.unix_s(now), succession.is_settling());
+        serving.granting.propose(cx, keeper, now, ike.unix_s(now), succession.is_suspending());
         if serving.next_batch <= now {
             let has_more = serving.sender.step(cx, keeper, now);
             serving.next_batch =

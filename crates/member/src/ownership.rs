@@ -177,8 +177,9 @@ impl Member {
             }
             OwnershipState::Claiming { owner, applied, .. } => {
                 if let (Some(previous), Some(until)) = (applied, lease)
+&& self.cx.replica.is_migrated()
                     && !self.succession.is_common_foreign(&self.cx)
-                    && self.networks.may_claim_addresses(&self.cx, now)
+                    && self.networks.may_claim_addresses(now)
                     && self.can_finish_tables()
                     // A missing route would send its packets along a wider one. The wait ends,
                     // because no route changes while nobody serves.

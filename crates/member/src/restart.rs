@@ -78,7 +78,7 @@ impl Restart {
                 || mutated(Mutation::RestartIgnoresLaterOwner)
         };
         match state.owner().filter(is_known) {
-            Some(last) if state.membership().uses_marks() => {
+            Some(last) if replica.is_migrated() => {
                 // This process may end before or after its claim reaches the disk.
                 memory.set_epochs([last.epoch.0, claim.epoch.0]);
                 self.heir = Some(claim);

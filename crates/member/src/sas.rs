@@ -15,7 +15,7 @@ pub(crate) mod adoption;
 pub(crate) mod dpd;
 mod exemptions;
 pub(crate) mod grants;
-mod horizons;
+
 mod installed;
 pub(crate) mod loading;
 pub(crate) mod renewal_exchanges;
@@ -42,7 +42,7 @@ use crate::sas::adoption::Adoption;
 use crate::sas::dpd::InboundCounts;
 use crate::sas::exemptions::Exemptions;
 use crate::sas::grants::Grants;
-use crate::sas::horizons::Horizons;
+
 use crate::sas::installed::Installed;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
@@ -76,7 +76,7 @@ pub(crate) struct Sas {
     accounts: Accounts,
     sessions: SessionCounter,
     renewals: Renewals,
-    horizons: Horizons,
+
     exemptions: Exemptions,
     /// The SAs to remove from the workers once forwarding tables without them are published.
     removals: BTreeSet<Spi>,
@@ -179,12 +179,8 @@ impl Sas {
     }
 
     /// Returns, for display, the inbound number after which a successor would recently have started.
-    pub(crate) fn inbound_limit(&self, state: &State, child: &ChildRecord) -> u64 {
-        if state.membership().uses_marks() {
-            self.installed.mark(child.parameters.inbound_spi).max(child.edge.right_edge)
-        } else {
-            child.horizon
-        }
+    pub(crate) fn recent_mark(&self, child: &ChildRecord) -> u64 {
+        self.installed.mark(child.parameters.inbound_spi).max(child.least_mark())
     }
 
     /// Applies the options of a Child SA's new connection to all SAs in its slot, on the owner.
@@ -316,7 +312,7 @@ impl Sas {
         self.installed.on_deleted(cx, spi);
         self.unknown_spis.note(now, spi);
         self.renewals.removed(spi);
-        self.horizons.forget(spi);
+
         self.ambiguous.remove(&spi);
         self.grants.forget(spi);
         self.volumes.forget(spi);
@@ -331,7 +327,7 @@ impl Sas {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
             let Some(child) = cx.replica.state().child(item.spi) else { continue };
             let (start, esn) = (child.outbound_high, child.parameters.esn);
-            let end = numbers::extend_outbound(start, u64::from(item.packets), esn, cx.level());
+            let end = numbers::extend_outbound(start, u64::from(item.packets), esn);
             let range = SequenceRange::new(start, end);
             let worker = item.spi.outbound_worker(cx.config.spi_mask());
             cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
@@ -361,11 +357,11 @@ impl Sas {
         let carried = self.volumes.usage(child, Direction::Outbound, used, bytes);
         let wear = life.state(&carried, spi).max(sequence_number_state(granted, esn));
         let doublings = steps::doublings(self.grants.demand.per_s(now));
-        let step = Step { rate_pps, doublings, level: cx.level() };
+        let step = Step { rate_pps, doublings };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
-        let packets = life.grant(&carried, granted, saturating_u32(step.outbound(esn) + refill));
-        if let Some(item) = grant_item(cx, spi, Direction::Outbound, life, carried, packets) {
+        let packets = life.grant(&carried, granted, saturating_u32(step.outbound() + refill));
+        if let Some(item) = grant_item(spi, Direction::Outbound, life, carried, packets) {
             self.grants.want_item(now, item);
             match step.urgency(left) {
                 Urgency::Now => self.grants.hurry(),
@@ -476,13 +472,6 @@ impl Subscriber for Sas {
 }
 
 impl Member {
-    /// Takes a leader's steps for horizons.
-    pub(crate) fn advance_horizons(&mut self, now: Nanos) {
-        if !self.succession.has_final_numbers() {
-            self.sas.advance_horizons(&mut self.cx, &mut self.marks, now);
-        }
-    }
-
     /// Takes the owner's steps for exemptions, which all end before a switchover.
     pub(crate) fn advance_exemptions(&mut self, now: Nanos) {
         let revision = (!self.succession.is_switching_over()).then_some(self.settings.used());

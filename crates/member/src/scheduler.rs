@@ -58,7 +58,7 @@ impl When {
             Self::Unlocked => !cx.config.is_witness() && !member.state().is_locked(),
             Self::Owner | Self::Proposing => cx.is_owner(),
             Self::Numbering => cx.is_owner() && !succession.has_final_numbers(),
-            Self::Granting => cx.is_owner() && !succession.is_settling(),
+            Self::Granting => cx.is_owner() && !succession.is_suspending(),
             Self::Active => cx.is_active_owner(now),
             Self::IkeServes => cx.is_active_owner(now) && member.ike_serves(),
             Self::IkeHasRoom => member.may_begin_exchange(now),

@@ -8,7 +8,7 @@ use crate::config::{Addresses, MemberConfig};
 use crate::context::Context;
 use crate::succession::by_preference;
 use holdfast_api::ShardStatus;
-use holdfast_cluster::{IkeSpi, MemberId, level};
+use holdfast_cluster::{IkeSpi, MemberId};
 use holdfast_datapath::FurtherCommon;
 use holdfast_ike::Ike;
 use holdfast_ipsec::{Spi, shard};
@@ -157,7 +157,7 @@ pub(crate) struct OldSaRekeying {
 impl OldSaRekeying {
     /// Returns the time at which the owner next looks for old SAs.
     pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
-        (cx.config.shard() == Some(0) && cx.level() >= level::SHARDS).then_some(self.due)
+        (cx.config.shard() == Some(0)).then_some(self.due)
     }
 
     /// Rekeys the next few old SAs.

@@ -217,8 +217,8 @@ impl Succession {
     }
 
     /// Returns whether the workers have been stopped for a switchover.
-    pub(crate) fn is_settling(&self) -> bool {
-        self.handover.as_ref().is_some_and(Handover::is_settling)
+    pub(crate) fn is_suspending(&self) -> bool {
+        self.handover.as_ref().is_some_and(Handover::is_suspending)
     }
 
     pub(crate) const fn is_switching_over(&self) -> bool {

@@ -6,7 +6,8 @@ pub use crate::settings::history::testing::History;
 use crate::{Member, Walk};
 use holdfast_cluster::limits::CHANGES_MAX;
 use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields,
+    Command, Epoch, IkeSpi, Incarnation, MemberCommand, MemberId, Owner, ProcessIdentity, State,
+    StateChange, level,
 };
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_ipsec::{
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 pub(crate) const FIRST_SPI: u32 = 1_000;
+/// The seed of the process that the prepared disks have registered.
+pub(crate) const SEED: [u8; 32] = [3; 32];
 pub(crate) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 
 /// The work of a member's walks since its start.
@@ -67,7 +70,7 @@ pub fn are_sas_prepared(member: &Member) -> bool {
 /// Adds the sequence number reservations that the owner proposes together with new Child SAs.
 #[must_use]
 pub fn with_reservations(member: &Member, changes: Vec<StateChange>) -> Vec<StateChange> {
-    crate::sas::reservation::with_reservations(&member.cx, &member.ike, changes)
+    crate::sas::reservation::with_reservations(&member.cx, changes)
 }
 
 /// Returns the revision of the cluster-wide configuration that the member uses.
@@ -144,14 +147,8 @@ fn records_of(ike_sas: u32, sas: impl Iterator<Item = ChildSaParameters>) -> Vec
                 connection: parameters.connection.as_str().into(),
                 state,
                 login_revision: 0,
-                unknown_fields: UnknownFields::NONE,
             },
-            StateChange::PutChildSa {
-                ike,
-                parameters,
-                replaces: None,
-                unknown_fields: UnknownFields::NONE,
-            },
+            StateChange::PutChildSa { ike, parameters, replaces: None, encrypted_keys: None },
         ]
     })
     .collect()
@@ -168,8 +165,19 @@ pub(crate) fn disk_with_children(
 pub(crate) fn disk_after(changes: &[StateChange]) -> Recovered {
     let owner = Owner { member: MemberId(9), incarnation: Incarnation(1), epoch: Epoch(1) };
     let mut state = State::new();
-    let mut index = 1;
-    state.apply(index, &Command::TakeOwnership { owner });
+    // A registered process vouches for its own log, so a cluster of one keeps the keys.
+    let process =
+        ProcessIdentity { incarnation: Incarnation(1), process: Member::process_of(&SEED) };
+    let mut index = 0;
+    for command in [
+        Command::Members(MemberCommand::RaiseLevel(level::LEVEL)),
+        Command::TakeOwnership { owner },
+        Command::Members(MemberCommand::UseMarks(Vec::new())),
+        Command::Members(MemberCommand::Started(vec![(MemberId(1), process)])),
+    ] {
+        index += 1;
+        state.apply(index, &command);
+    }
     for changes in changes.chunks(CHANGES_MAX / 2) {
         index += 1;
         state.apply(index, &Command::Ike { owner, changes: changes.to_vec() });

@@ -65,8 +65,7 @@ fn config() -> MemberConfig {
         join: false,
         members: vec![MemberId(1)],
         epoch_floor: 0,
-        // From the next level on, a member that starts alone retires all earlier keys.
-        level_max: level::CONTINUITY - 1,
+        level_max: level::LEVEL,
         level_by_hand: false,
         expected_agents: Vec::new(),
         timing: Timing::DEFAULT,

@@ -111,7 +111,7 @@ impl Member {
             }
             WorkerEvent::Stopped(number) => {
                 self.nat.flush(cx, &tables.nat, now);
-                let step = succession.on_stopped(cx, sas, now, worker, number);
+                let step = succession.on_stopped(cx, now, worker, number);
                 self.abort_handover_on(now, step);
             }
             WorkerEvent::Confirmed(number) => {

@@ -346,12 +346,6 @@ impl CaStore {
         self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash))
     }
 
-    /// Returns whether any `[[ca]]` section has a delta CRL in its configuration.
-    #[must_use]
-    pub fn has_configured_delta(&self) -> bool {
-        self.entries.iter().flat_map(|it| &it.crls).any(|crl| crl.is_delta())
-    }
-
     /// Returns the issuer of a CRL of a `[[ca]]` section that announces delta CRLs, none of which is
     /// present.
     #[must_use]

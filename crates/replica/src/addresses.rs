@@ -4,9 +4,8 @@
 //!   own entry in the file --> advertised with heartbeats --> the leader commits it --> all members
 //! ```
 //!
-//! A member that moves therefore needs only its own file changed, and a cluster that reaches
-//! [`level::SELF_KNOWLEDGE`] takes the facts from its members' files in the same way. What a file
-//! says about the *other* members is only a hint, which helps when all members have moved at once.
+//! A member that moves therefore needs only its own file changed. What a file says about the *other*
+//! members is only a hint, which helps when all members have moved at once.
 //!
 //! Two members that move together, as on one machine, know only each other's previous address. If
 //! one of them leads, it would never hear from the other, so the remaining members pass on the
@@ -15,7 +14,7 @@
 use crate::Replica;
 use crate::generated::{MemberInfo, Moved};
 use crate::output::Output;
-use holdfast_cluster::{MemberId, MemberRecord, level};
+use holdfast_cluster::{MemberId, MemberRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The addresses at which another member may listen, for each link. The most likely address comes
@@ -44,39 +43,23 @@ fn parts_of(record: &MemberRecord) -> Advertised<'_> {
 }
 
 impl Replica {
-    /// Returns whether the log records all addresses of the members.
-    pub(crate) fn knows_itself(&self) -> bool {
-        self.state.membership().level() >= level::SELF_KNOWLEDGE
-    }
-
-    /// Returns a member's addresses, role and preference. Below [`level::SELF_KNOWLEDGE`] the log
-    /// has only a part of them, so the configuration file takes precedence.
+    /// Returns a member's addresses, role and preference.
     #[must_use]
     pub fn record_of(&self, member: MemberId) -> Option<&MemberRecord> {
-        let recorded = self.state.membership().record(member);
-        let listed = self.config.listed.get(&member);
-        if self.knows_itself() { recorded.or(listed) } else { listed.or(recorded) }
+        self.state.membership().record(member).or_else(|| self.config.listed.get(&member))
     }
 
     /// Returns the records with which a new cluster starts.
     pub(crate) fn first_records(&self) -> Vec<(MemberId, MemberRecord)> {
         let record = |id: MemberId| {
             let listed = self.config.listed.get(&id).cloned().unwrap_or_default();
-            let witness = self.config.witnesses.contains(&id);
-            if self.knows_itself() {
-                MemberRecord { witness, ..listed }
-            } else {
-                MemberRecord::new(listed.address, witness)
-            }
+            MemberRecord { witness: self.config.witnesses.contains(&id), ..listed }
         };
         self.configuration.voters.iter().map(|id| (*id, record(*id))).collect()
     }
 
     /// Returns a running member whose record differs from what it advertises, with the new record.
     pub(crate) fn outdated_record(&self) -> Option<(MemberId, MemberRecord)> {
-        if !self.knows_itself() {
-            return None;
-        }
         self.state.membership().records().find_map(|(id, recorded)| {
             let advertised = if id == self.config.id {
                 parts_of(self.config.listed.get(&id)?)
@@ -113,15 +96,13 @@ impl Replica {
             let address = &self.current_info(id)?.address;
             (*address != record.address).then(|| Moved { member: id.0, address: address.clone() })
         });
-        if self.knows_itself() { moved.collect() } else { Vec::new() }
+        moved.collect()
     }
 
     fn link_addresses(&self, member: MemberId) -> LinkAddresses {
         let info = self.current_info(member);
-        let mut records = [self.state.membership().record(member), self.config.listed.get(&member)];
-        if !self.knows_itself() {
-            records.reverse();
-        }
+        let records = [self.state.membership().record(member), self.config.listed.get(&member)];
+
         let records = || records.into_iter().flatten();
         let first = info.map(|info| &info.address).into_iter();
         let first = first.chain(records().map(|record| &record.address));
@@ -131,7 +112,7 @@ impl Replica {
         let second = info.map(|info| &info.second_address).into_iter();
         let second = second.chain(records().map(|record| &record.second_address));
         // A member that has given up its second link may still have it in other members' files.
-        let has_second = match info.filter(|info| info.level >= level::SELF_KNOWLEDGE) {
+        let has_second = match info {
             Some(info) => !info.second_address.is_empty(),
             None => self.record_of(member).is_some_and(|it| !it.second_address.is_empty()),
         };

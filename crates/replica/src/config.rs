@@ -249,19 +249,9 @@ pub enum ProposeError {
     /// The proposed command is too large for one log entry.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The command proposed to the Raft log needs a higher feature level (data format version) than
-    /// the cluster has.
-    #[error(
-        "every member must first run a release with feature level {needed}; the cluster is at feature level \
-         {cluster} (`holdfast cluster status` shows every member's release)"
-    )]
-    Level {
-        /// The cluster feature level (data format version) that the command proposed to the Raft
-        /// log needs.
-        needed: u32,
-        /// The feature level (data format version) that all cluster members are known to support.
-        cluster: u32,
-    },
+    /// The state is from an earlier release, and has not been migrated yet.
+    #[error("the cluster's data is from an earlier release, and has not been migrated yet")]
+    BelowFloor,
     /// The Raft replica has halted after an error, and accepts no more proposals.
     #[error("replication on this member has stopped after an error")]
     Halted,

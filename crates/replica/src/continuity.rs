@@ -47,7 +47,7 @@
 use crate::Replica;
 use crate::envelope::Envelope;
 use crate::store::LogStore;
-use holdfast_cluster::{Configuration, MemberId, Mutation, ProcessIdentity, State, level, mutated};
+use holdfast_cluster::{Configuration, MemberId, Mutation, ProcessIdentity, State, mutated};
 use holdfast_packet::Nanos;
 use raft::Raft;
 use raft::eraftpb::MessageType;
@@ -112,7 +112,6 @@ impl LogEvidence {
         if message.get_msg_type() == MessageType::MsgRequestVoteResponse
             && message.term == raft.term
         {
-            // An earlier release does not report its last entry, so its index is 0.
             let vote = if message.reject || !envelope.registered {
                 Vote::Unreliable
             } else if has_entry(raft, (message.index, message.log_term)) {
@@ -200,25 +199,22 @@ impl Replica {
     }
 
     /// Checks whether this Raft leader's log provably has every reservation of ESP sequence
-    /// numbers, so that the existing Child SA keys stay safe to use. While some members run a
-    /// release without this check, the keys stay in use.
+    /// numbers, so that the existing Child SA keys stay safe to use. A state from before the marks
+    /// never counts as complete; see `migration`.
     pub fn continuity(&mut self, now: Nanos) -> Continuity {
-        let (term, own) = (self.term(), self.config.id);
-        if mutated(Mutation::ContinuityAssumed) {
+        if self.is_below_floor() {
+            return Continuity::Undecided;
+        }
+        if !self.is_migrated() && !mutated(Mutation::MigrationKeepsKeys) {
+            return Continuity::MaybeIncomplete;
+        }
+        if !self.is_migrated() || mutated(Mutation::ContinuityAssumed) {
             return Continuity::Complete;
         }
+
+        let (term, own) = (self.term(), self.config.id);
         let wait_ns = self.config.timing.promise_ns();
         self.evidence.enter(term);
-        if self.state.membership().level() < level::CONTINUITY {
-            let is_early = !self.evidence.has_waited(now, wait_ns);
-            // A log from before an upgrade may be a restored backup, so use the level that the
-            // members support now.
-            return match self.pending_level() {
-                Some(to_come) if to_come >= level::CONTINUITY => Continuity::Undecided,
-                None if is_early => Continuity::Undecided,
-                _ => Continuity::Complete,
-            };
-        }
         let vote = if self.has_intact_log() { Vote::Covered } else { Vote::Unreliable };
         self.evidence.judge((own, vote), &self.configuration, &self.state, now, wait_ns)
     }
@@ -243,8 +239,7 @@ impl Replica {
     /// yet recorded in the Raft log.
     pub(crate) fn unregistered_processes(&self) -> Vec<(MemberId, ProcessIdentity)> {
         let membership = self.state.membership();
-        if membership.level() < level::CONTINUITY || self.state.owner() != Some(self.owner_claim())
-        {
+        if self.state.owner() != Some(self.owner_claim()) {
             return Vec::new();
         }
         let heard = |id: MemberId| {
@@ -258,8 +253,7 @@ impl Replica {
         let heard = all.filter_map(|id| Some((id, heard(id)?)));
         heard
             .filter(|(id, start)| {
-                membership.process(*id) != Some(*start)
-                    && (!membership.uses_marks() || self.holds_marks(*id, *start))
+                membership.process(*id) != Some(*start) && self.holds_marks(*id, *start)
             })
             .collect()
     }
@@ -271,6 +265,7 @@ mod tests {
     use super::*;
     use crate::testing::{Conditions, Network};
     use crate::{MarkHolders, Timing};
+    use holdfast_cluster::{Command, MemberCommand, level};
     use raft::eraftpb::Message;
 
     /// Returns a settled cluster of three, its owner and its two standbys.
@@ -322,7 +317,7 @@ mod tests {
         };
 
         assert_eq!(verdicts_with(|_| {}), [Complete; 3]);
-        assert_eq!(verdicts_with(|it| it.message.index = 0), [Complete; 3], "an earlier release");
+        assert_eq!(verdicts_with(|it| it.message.index = 0), [Complete; 3], "an empty log");
         assert_eq!(verdicts_with(|it| it.message.log_term -= 1), [Complete; 3], "before the claim");
 
         let unproven = [Undecided, Undecided, MaybeIncomplete];
@@ -394,28 +389,18 @@ mod tests {
     }
 
     #[test]
-    fn registration_and_the_check_begin_at_their_feature_level() {
-        for (level_max, is_checked) in [(level::CONTINUITY - 1, false), (level::CONTINUITY, true)] {
-            let (mut network, [owner, ..]) =
-                cluster(Conditions { level_max, ..Conditions::default() });
-            let leader = network.replica_mut(owner).unwrap();
-            assert_eq!(leader.is_registered(), is_checked);
-            assert_eq!(leader.unregistered_processes(), []);
+    fn no_vote_lets_a_leader_keep_the_keys_of_a_state_from_before_the_marks() {
+        let (mut network, [owner, voter, _]) = cluster(Conditions::default());
+        let leader = network.replica_mut(owner).unwrap();
+        let votes = [vote(leader, voter)];
+        assert_eq!(verdicts(leader, &votes), [Complete; 3]);
 
-            let expected =
-                if is_checked { [Undecided, Undecided, MaybeIncomplete] } else { [Complete; 3] };
-            assert_eq!(verdicts(leader, &[]), expected);
-        }
-    }
+        leader.state.rewind_to_horizons();
+        assert_eq!(verdicts(leader, &votes), [Undecided; 3]);
 
-    #[test]
-    fn verdict_waits_for_a_coming_feature_level_but_only_briefly_for_an_unknown_one() {
-        for (members, last) in [(1, Undecided), (3, Complete)] {
-            // No member has been elected, or has heard from another.
-            let mut network = Network::new(members, 1, Conditions::default());
-            let replica = network.replica_mut(MemberId(1)).unwrap();
-            assert_eq!(verdicts(replica, &[]), [Undecided, Undecided, last]);
-        }
+        let raise = Command::Members(MemberCommand::RaiseLevel(level::FLOOR));
+        leader.state.apply(leader.state.applied() + 1, &raise);
+        assert_eq!(verdicts(leader, &votes), [MaybeIncomplete; 3]);
     }
 
     #[test]

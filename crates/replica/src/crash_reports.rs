@@ -75,9 +75,8 @@ impl Replica {
     /// May be called late, repeatedly, and for unknown processes.
     pub fn process_died(&mut self, now: Nanos, member: MemberId, process: u64) {
         if !self.is_halted() && self.learn_death(now, Death { member: member.0, process }) {
-            // The election timer keeps running. If this campaign gets no response, for example from
-            // older releases that ignore crash reports, the member campaigns again at its usual
-            // time.
+            // The election timer keeps running. If this campaign gets no response, the member
+            // campaigns again at its usual time.
             if self.rank() == 0 && self.may_campaign(now) {
                 let _ignored = self.node.campaign();
             } else {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! All numbers are little-endian. The Raft message has four extension fields, which raft-rs does
-//! not know and older releases ignore. `proto/replication.proto` describes them.
+//! not know. `proto/replication.proto` describes them.
 //!
 //! The content of a snapshot comes last, so that it can be sent without being copied into the
 //! message ([`MessageBytes`]). The transport is mutual TLS, so the sender is authenticated, but its
@@ -17,6 +17,7 @@ use crate::generated::MemberInfo;
 use crate::origin::Origin;
 use crate::output::Lane;
 use bytes::Bytes;
+use holdfast_cluster::level::FLOOR;
 use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity, limits};
 use holdfast_packet::Nanos;
 use prost::Message as _;
@@ -30,7 +31,7 @@ const VERSION: u8 = 1;
 const HEADER_LEN: usize = 44;
 const FLAG_ECHO: u8 = 1;
 /// A flag in a Raft vote response, set if the log has recorded the voter's current run of the
-/// daemon. Runs of releases that do not know this flag are never recorded.
+/// daemon.
 const FLAG_REGISTERED: u8 = 2;
 
 /// The protobuf extension field of a Raft message for the sender's `MemberInfo`.
@@ -116,6 +117,17 @@ pub enum MessageError {
          created a new one; stop the members whose data you do not want, and replace them"
     )]
     OtherCluster(MemberId),
+    /// The sender's release cannot work together with this one.
+    #[error(
+        "member {member} supports only feature level {level}, and this release needs level {FLOOR}; \
+         upgrade all members to 0.3.0 first, or stop all members and start them with the new release"
+    )]
+    TooOld {
+        /// The sender.
+        member: MemberId,
+        /// The feature level that the sender advertises.
+        level: u32,
+    },
     /// The Raft message has a type that members do not exchange.
     #[error("the replication message is of a type that members do not exchange")]
     Kind,
@@ -157,7 +169,7 @@ pub(crate) struct Envelope {
     pub(crate) registered: bool,
     /// The time for which a follower promises not to vote for another leader, in nanoseconds.
     pub(crate) promise_ns: u64,
-    /// The random number that identifies the sender's process, or 0 for older releases.
+    /// The random number that identifies the sender's process.
     pub(crate) process: u64,
     /// The last Raft term in which the sender does not vote, because it may have forgotten an
     /// earlier vote. It is 0 if there is no such term.

@@ -99,6 +99,7 @@ mod log_keys;
 mod mark_holders;
 mod members;
 mod message_bytes;
+mod migration;
 mod origin;
 mod output;
 pub mod pair;

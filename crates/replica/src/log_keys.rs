@@ -93,9 +93,10 @@ impl Replica {
         self.keys.mix_entropy(entropy);
     }
 
-    /// Returns whether `member` is a witness or lacks the log key.
+    /// Returns whether `member` is a witness, lacks the log key, or cannot serve at the held level.
     pub(crate) fn cannot_own(&self, member: MemberId) -> bool {
         self.is_witness(member)
+            || self.needs_held_migration(member)
             || member == self.config.id && self.state.is_locked()
             || self.state.log_keys().is_some_and(|keys| !keys.are_for(member))
     }
@@ -108,9 +109,7 @@ impl Replica {
 
     /// Returns whether the log should be encrypted, and is not yet.
     pub(crate) fn awaits_first_key(&self) -> bool {
-        self.state.log_keys().is_none()
-            && self.state.membership().level() >= level::CONTAINMENT
-            && self.has_witness()
+        self.state.log_keys().is_none() && self.has_witness()
     }
 
     /// Returns the public key that this member sends to the others, which is empty unless a leader

@@ -1,10 +1,10 @@
 //! The membership steps that depend on who has the replay marks (see the `marks` crate).
 //!
-//! A process is registered, a joint configuration ends, and marks replace the horizons only when
-//! the members that a later leader may read have the marks.
+//! A process is registered, and a joint configuration ends, only when the members that a later leader
+//! may read have the marks.
 
 use crate::Replica;
-use holdfast_cluster::{MemberCommand, MemberId, ProcessIdentity, level};
+use holdfast_cluster::{MemberCommand, MemberId, ProcessIdentity};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
@@ -77,21 +77,16 @@ impl Replica {
         running.is_some() && running == self.state.membership().process(id)
     }
 
-    pub(crate) fn replicates_marks(&self) -> bool {
-        self.state.membership().level() >= level::MARKS
-    }
-
     pub(crate) fn holds_marks(
         &self,
         id: MemberId,
         ProcessIdentity { process, .. }: ProcessIdentity,
     ) -> bool {
-        !self.replicates_marks() || self.mark_copies.include_process(self.term(), id, process)
+        self.mark_copies.include_process(self.term(), id, process)
     }
 
     pub(crate) fn can_acknowledge_marks(&self, id: MemberId) -> bool {
-        !self.replicates_marks()
-            || self.mark_copies.are_unused()
+        self.mark_copies.are_unused()
             || self.is_registered_and_active(id) && self.mark_copies.include_member(self.term(), id)
     }
 
@@ -102,19 +97,6 @@ impl Replica {
     /// Returns the next change of the registered processes, if one is due.
     pub(crate) fn next_registration(&self) -> Option<MemberCommand> {
         let started = self.unregistered_processes();
-        if !started.is_empty() {
-            return Some(MemberCommand::Started(started));
-        }
-        let membership = self.state.membership();
-        if membership.uses_marks() || !self.replicates_marks() || self.mark_copies.are_unused() {
-            return None;
-        }
-        let holder =
-            |id| Some((id, membership.process(id).filter(|it| self.holds_marks(id, *it))?));
-        let members = self.configuration.members();
-        // A running member that lost its registration could make the next crash cost all keys.
-        let is_complete = members.iter().all(|id| holder(*id).is_some() || !self.is_active(*id));
-        (is_complete && self.are_marks_flushed())
-            .then(|| MemberCommand::UseMarks(members.into_iter().filter_map(holder).collect()))
+        (!started.is_empty()).then_some(MemberCommand::Started(started))
     }
 }

@@ -5,6 +5,7 @@
 //!   --------------------------------------       ----------------------------------------
 //!   all members advertise a higher level         propose it as the cluster's feature level
 //!   a majority founds a new cluster              propose the level that they advertise
+//!   the state is from an earlier release         migrate it (`migration`)
 //!   the members are not recorded yet             record those of the configuration file
 //!   a member runs an unregistered process        register the process (`continuity`)
 //!   a member advertises other addresses          record them (`addresses`)
@@ -141,7 +142,6 @@ impl Replica {
         let mut step = self.next_step();
         if let Step::Configure(change) = &mut step
             && change.transition == ConfChangeTransition::Implicit
-            && self.replicates_marks()
         {
             change.set_transition(ConfChangeTransition::Explicit);
         }
@@ -171,7 +171,7 @@ impl Replica {
 
     /// Returns whether raising the cluster's feature level needs an operator's command. This never
     /// applies to a new cluster, which has no earlier release to roll back to.
-    fn level_is_held(&self) -> bool {
+    pub(crate) fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.peers.info(*id));
         self.state.membership().configuration().is_some()
@@ -212,27 +212,39 @@ impl Replica {
     /// on a member that has not advertised its level.
     ///
     /// A new cluster takes the level of the majority that founds it, because a machine that arrives
-    /// days later must not keep the oldest rules in force. If that machine runs an older release, it
-    /// halts and asks for an upgrade.
+    /// days later must not keep older rules in force. If that machine runs an older release, it halts
+    /// and asks for an upgrade. A majority also takes an older state to the floor, but no further.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
-        let shown = |id: MemberId| self.advertised_version(id).map(|(_, level)| level);
+        let shown = |id: MemberId| self.supported_level(id);
         let members = self.configuration.members();
         let lowest = members.iter().filter_map(|id| shown(*id)).fold(level::LEVEL, u32::min);
-        let level = self.state.membership().level();
-        // Members that start together answer the first leader at once. The wait ends before the
-        // first owner would give up on the level; see [`Self::continuity`].
+        let membership = self.state.membership();
+        if members.iter().all(|id| shown(*id).is_some()) || lowest <= membership.level() {
+            return Some(lowest);
+        }
+
+        // Members that start together answer the first leader at once.
         let has_waited = self.steps.has_led_for(self.now(), self.config.timing.promise_ns() / 2);
-        let is_decided = members.iter().all(|id| shown(*id).is_some())
-            || lowest <= level
-            || level == level::FIRST
-                && has_waited
-                && !mutated(Mutation::FoundersWaitForAll)
-                && self.configuration.reached(shown).is_some();
-        is_decided.then_some(lowest)
+        let is_decided = self.is_below_floor()
+            && has_waited
+            && !mutated(Mutation::FoundersWaitForAll)
+            && self.configuration.reached(shown).is_some();
+        let is_new = membership.configuration().is_none();
+        is_decided.then_some(if is_new { lowest } else { level::FLOOR })
     }
 
     fn next_step(&self) -> Step {
+        let membership = self.state.membership();
+        if let Some(level) = self.pending_level().filter(|level| *level > membership.level()) {
+            return Step::Propose(Command::Members(MemberCommand::RaiseLevel(level)));
+        }
+        if self.is_below_floor() {
+            return Step::Nothing;
+        }
+        if let Some(command) = self.end_of_migration() {
+            return Step::Propose(Command::Members(command));
+        }
         if self.configuration.is_joint() {
             // A leader that ended its own vote would stop without a switchover.
             let is_outgoing =
@@ -245,13 +257,6 @@ impl Replica {
                 None => Step::Nothing,
             };
         }
-        let membership = self.state.membership();
-        if let Some(level) = self.pending_level().filter(|level| *level > membership.level()) {
-            return Step::Propose(Command::Members(MemberCommand::RaiseLevel(level)));
-        }
-        if membership.level() < level::MEMBERSHIP {
-            return Step::Nothing;
-        }
         if membership.configuration().is_none() {
             return Step::Propose(Command::Members(self.creation()));
         }
@@ -261,8 +266,7 @@ impl Replica {
         if let Some((id, record)) = self.outdated_record() {
             return Step::Propose(Command::Members(MemberCommand::Update(id, record)));
         }
-        let is_kept = self.knows_itself() || membership.change().is_some();
-        let is_stray = |id: &&MemberId| !is_kept || membership.record(**id).is_none();
+        let is_stray = |id: &&MemberId| membership.record(**id).is_none();
         if let Some(stray) = self.configuration.learners.iter().find(is_stray) {
             return Step::Configure(change(&[(ConfChangeType::RemoveNode, *stray)], true));
         }
@@ -296,7 +300,7 @@ impl Replica {
         let members = self.established_members().chain(joins.filter(|_| is_ready));
         let mut voters: BTreeSet<_> = members.filter(|id| Some(*id) != leaves).collect();
         let mut learners = BTreeSet::new();
-        if self.knows_itself() && voters.len() == 2 {
+        if voters.len() == 2 {
             // A leader that fails to become the owner must leave the other member electable.
             if self.state.owner() != Some(self.owner_claim()) {
                 return Step::Nothing;

@@ -17,17 +17,17 @@
 
 use crate::envelope::{Envelope, MessageError};
 use crate::{Replica, ReplicaError};
-use holdfast_cluster::{MemberCommand, level};
+use holdfast_cluster::MemberCommand;
 use raft::eraftpb::MessageType;
 
 /// The creation of the cluster to which the sender of a Raft message belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// The sender runs an earlier release, or is a follower that has not applied the creation.
+    /// The sender is a follower that has not applied the creation.
     Unknown,
     /// The sender leads, and has not applied the creation.
     Pending,
-    /// The cluster was created in this term, which is 0 if that was below [`level::HEALING`].
+    /// The cluster was created in this term, which is 0 if an earlier release created it.
     Term(u64),
 }
 
@@ -61,11 +61,7 @@ impl Replica {
 
     /// Returns the command with which this leader records the creation of its cluster.
     pub(crate) fn creation(&self) -> MemberCommand {
-        let members = self.first_records();
-        if self.state.membership().level() < level::HEALING {
-            return MemberCommand::Record(members);
-        }
-        MemberCommand::Create { term: self.term(), members }
+        MemberCommand::Create { term: self.term(), members: self.first_records() }
     }
 
     /// Refuses a message from another cluster, and halts if that cluster has replaced this member's.
@@ -89,11 +85,6 @@ impl Replica {
 
     /// Returns whether a leader with this origin has not applied the creation of this member's cluster.
     pub(crate) fn is_creation_unknown_to(&self, leader: Origin) -> bool {
-        match (self.origin(), leader) {
-            (Origin::Term(_), Origin::Pending) => true,
-            // An earlier release cannot apply a creation that has a term.
-            (Origin::Term(own), Origin::Unknown) => own > 0,
-            _ => false,
-        }
+        matches!((self.origin(), leader), (Origin::Term(_), Origin::Pending))
     }
 }

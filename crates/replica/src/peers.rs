@@ -24,8 +24,7 @@ impl Peers {
         self.are_announced &= self.info(member).is_some_and(|known| {
             known.advertised() == info.advertised()
                 && known.moved == info.moved
-                && (known.incarnation, known.supports_crash_reports)
-                    == (info.incarnation, info.supports_crash_reports)
+                && known.incarnation == info.incarnation
         });
         self.infos.insert(member, info);
     }

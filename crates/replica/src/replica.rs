@@ -30,7 +30,7 @@ use crate::ready::Writes;
 use crate::store::LogStore;
 use crate::terms::ForgottenTerms;
 use holdfast_cluster::{
-    Command, Configuration, Epoch, MemberId, Mutation, Owner, State, level, mutated,
+    Command, Configuration, Epoch, MemberCommand, MemberId, Mutation, Owner, State, level, mutated,
 };
 use holdfast_packet::Nanos;
 use raft::eraftpb::MessageType;
@@ -223,9 +223,10 @@ impl Replica {
         if command.owner().is_some_and(|owner| owner != self.owner_claim()) {
             return Err(ProposeError::OtherOwner);
         }
-        let (needed, cluster) = (command.level(), self.state.membership().level());
-        if needed > cluster {
-            return Err(ProposeError::Level { needed, cluster });
+        if self.is_below_floor()
+            && !matches!(command, Command::Members(MemberCommand::RaiseLevel(_)))
+        {
+            return Err(ProposeError::BelowFloor);
         }
         let data = self.encode(command)?;
         self.node.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)?;
@@ -328,7 +329,7 @@ impl Replica {
             let again = !self.halted
                 && (self.reclaim_leadership()
                     || self.transfer_if_witness(now)
-                    || self.advance_log_keys()
+                    || !self.is_below_floor() && self.advance_log_keys()
                     || self.advance_membership());
             if !again {
                 break;
@@ -393,12 +394,13 @@ impl Replica {
             preference: own.preference.into(),
             incarnation: self.config.incarnation.0,
             process: self.config.process,
-            // Earlier releases do not know `is_on_trial`.
+            // Leaders hold the level for this flag, and only show `is_on_trial`.
             manual_level_raise: self.config.manual_level_raise || self.config.is_on_trial,
             is_on_trial: self.config.is_on_trial,
             deaths: Vec::new(),
             moved: self.moved_members(),
             public_key: self.advertised_key().to_vec(),
+            // Release 0.3.0 still reads these two flags.
             supports_crash_reports: true,
             skips_terms: true,
             reconfigurations: self.state.membership().reconfigurations(),

@@ -22,9 +22,9 @@
 
 use crate::Replica;
 use crate::envelope::Envelope;
-use crate::generated::MemberInfo;
+
 use crate::store::LogStore;
-use holdfast_cluster::{MemberId, Mutation, level, mutated};
+use holdfast_cluster::{Mutation, mutated};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, Raft, StateRole};
 
@@ -66,13 +66,11 @@ impl Replica {
     /// Returns the last Raft term in which this member may have voted before it restarted without
     /// remembering it (its disk may be a restored backup), or 0 if there is none.
     pub(crate) fn forgotten_until(&self) -> u64 {
-        let membership = self.state.membership();
-        // Below that feature level, processes are never registered. A new cluster also starts below
-        // it.
-        let is_earlier =
-            membership.level() < level::CONTINUITY && membership.configuration().is_some();
-        let knows = self.is_registered() || is_earlier;
-        if knows || mutated(Mutation::TermUsedAgain) { 0 } else { self.config.term_floor }
+        if self.is_registered() || mutated(Mutation::TermUsedAgain) {
+            0
+        } else {
+            self.config.term_floor
+        }
     }
 
     /// Returns whether a request to vote or to start an election is for a Raft term in which this
@@ -80,12 +78,7 @@ impl Replica {
     pub(crate) fn may_have_forgotten(&self, message: &Message) -> bool {
         let forgotten_until = self.forgotten_until();
         match message.get_msg_type() {
-            MessageType::MsgRequestVote => {
-                // Older releases do not retry in a higher term, so they still get the vote.
-                let skips = |info: &MemberInfo| info.skips_terms;
-                let asks_again = self.peers.info(MemberId(message.from)).is_some_and(skips);
-                message.term <= forgotten_until && asks_again
-            }
+            MessageType::MsgRequestVote => message.term <= forgotten_until,
             // The receiver would campaign in the next term.
             MessageType::MsgTimeoutNow => message.term < forgotten_until,
             _ => false,

@@ -12,6 +12,7 @@ mod keys;
 mod leases;
 mod mark_holders;
 mod members;
+mod migration;
 mod pair;
 mod recovery;
 mod terms;

@@ -82,7 +82,7 @@
 //! answered again within three seconds. One seed in eight plays its faults once more with sites that
 //! refuse rekeys, which must keep their SAs unless the cluster had to retire its keys.
 //!
-//! Three plans in ten start below the feature level of replay marks, and most of them raise the level
+//! Three plans in ten start at the feature level of the previous release, and most of them raise the level
 //! during the faults. One plan in four sets or changes `replay_sync`. In every second plan, the
 //! replication of marks stalls or is cut while Raft still works.
 //!
@@ -104,8 +104,7 @@
 //! `holdfast-sim --seeds N` prints the percentiles of each part.
 //!
 //! The wait comes from the traffic pattern: peers send one request every 2 to 16 ms, and the first one
-//! that reaches the successor is answered. An exempt SA needs a rekey first, and so does a site's SA
-//! below the feature level of marks.
+//! that reaches the successor is answered. An exempt SA needs a rekey first.
 //!
 //! # Guarantees and assumptions
 //!

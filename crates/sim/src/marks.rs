@@ -19,7 +19,7 @@ struct Draw<'a> {
 pub(crate) fn add_marks(plan: &mut Plan, start_us: u64) {
     let mut draw = Draw { random: Prng::new(plan.seed ^ 0x6d61_726b_7321_2121), plan, start_us };
     if draw.random.chance(300) {
-        draw.plan.setup.level_max = level::MARKS - 1;
+        draw.plan.setup.level_max = level::FLOOR;
         if draw.random.chance(700) {
             draw.add_interrupted(Action::RaiseLevel);
         }

@@ -164,9 +164,6 @@ pub(crate) fn run_sites(plan: &Plan, tell: bool) -> Outcome {
 }
 
 fn keep_sas(run: &mut Run<'_>) -> Result<(), &'static str> {
-    let uses_marks =
-        |world: &World| world.nodes().all(|(_, it)| it.member().state().membership().uses_marks());
-    run.world.run_until(TIMEOUT_MS, uses_marks).ok_or("the cluster does not use marks")?;
     let sas = |world: &World| -> Vec<_> {
         world.peers().iter().map(|peer| (peer.sending(), peer.ike_messages())).collect()
     };

@@ -9,8 +9,8 @@ use crate::refusers::Refuser;
 use crate::world::{
     Disk, DiskHealth, Network, Peer, RunState, ServiceCounts, Violation, Weather, World,
 };
-use holdfast_cluster::{MemberId, level};
-use holdfast_ike::TakeoverPolicy;
+use holdfast_cluster::MemberId;
+
 use holdfast_member::{MemberEvent, OperatorRequest};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
@@ -23,10 +23,6 @@ const CONNECT_MS: u64 = 3_000;
 /// peer's longest IKE retransmission interval during the fault phase, one or two exchanges, and an
 /// election.
 pub const LIVENESS_MS: u64 = 8_000;
-
-/// The request interval of simulated peers whose ESP sequence numbers must climb past the limit up
-/// to which a new owner drops packets as possible replays.
-const COUNTING_US: u64 = 1_000;
 
 /// The simulated peers' dead peer timeout in simulation plans where only the peer can detect the
 /// problem: its NAT ports changed during a failover, or the cluster lost its state.
@@ -330,13 +326,6 @@ impl<'a> Run<'a> {
             return;
         }
         let healed = self.world.now();
-        // Under the strict policy, a peer is answered only after its sequence numbers pass the
-        // horizon of a failover below the feature level of marks.
-        let had_horizons = self.plan.setup.level_max < level::MARKS;
-        if had_horizons && self.plan.setup.policy == TakeoverPolicy::Strict {
-            let peers = self.world.peers_mut().iter_mut();
-            peers.for_each(|peer| peer.set_traffic(healed, Some(COUNTING_US)));
-        }
         if self.plan.setup.nat || self.plan.loses_history() {
             let peers = self.world.peers_mut().iter_mut();
             peers.for_each(|peer| peer.set_reconnect_timeout(Some(DEAD_PEER_MS)));
@@ -412,8 +401,8 @@ fn log(world: &mut World) -> Vec<String> {
         lines.push(format!("member {id}: {node:?}"));
         for child in node.member().state().children() {
             let (spi, outbound) = (child.parameters.inbound_spi, child.outbound());
-            let (floor, horizon) = (child.floor, child.horizon);
-            lines.push(format!("  {spi}: outbound {outbound:?}, floor {floor}, horizon {horizon}"));
+            let ambiguous = child.ambiguous_up_to;
+            lines.push(format!("  {spi}: outbound {outbound:?}, ambiguous up to {ambiguous}"));
         }
         lines.push(format!("  {:?}", node.member().ike_counters()));
         lines.extend(node.counters().map(|counters| format!("  {counters:?}")));

@@ -61,7 +61,7 @@ fn the_outage_after_a_kill_at_10_mpps_is_close_to_an_idle_clusters() {
 
 #[test]
 fn many_busy_sas_lose_no_packet_and_do_not_saturate_the_control_thread() {
-    // A frame must stand for much less than the smallest grant, or it waits for its horizon where
+    // A frame must stand for much less than the smallest grant, or it waits for its numbers where
     // packets would not.
     let small = ManySas { sas: 4_000, workers: 4, frame_packets: 16, ramp_ms: 300, steady_ms: 300 };
     let mut rows = Vec::new();

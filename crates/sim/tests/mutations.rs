@@ -101,9 +101,6 @@ assert_detected! {
     detects_range_one_back: RangeOneBack, 2 => ["NumberTwice"];
     detects_range_not_committed: RangeNotCommitted, 2 => ["NumberTwice"];
     detects_grants_forgotten: GrantsForgotten, 3 => [STUCK];
-    detects_floor_not_moved: FloorNotMoved, 10 => ["ResumedTooLow"];
-    detects_edge_one_back: EdgeOneBack, 245 => ["ResumedTooLow"];
-    detects_horizon_ignored: HorizonIgnored, 90 => ["ResumedTooLow"];
 
     // Replay marks. `replay_marks.rs` has a directed test for most of their mutations.
     detects_released_on_sending: ReleasedOnSending, 2 => ["MarkNotHeld"];
@@ -159,7 +156,6 @@ assert_detected! {
 assert_detected_as! {
     detects_nat_ports_forgotten_as_shared_port: NatPortsForgotten, 21 => "NatPortShared";
     detects_nat_changes_unsent_as_broken_flows: NatChangesUnsent, 21 => "did not survive";
-    detects_floor_one_short_as_resumed_too_low: FloorOneShort, 90 => "ResumedTooLow";
     detects_selectors_ignored_as_foreign_packet: SelectorsIgnored, 2 => "ForeignPacket";
     detects_sent_before_commit_as_forgotten_sa: SentBeforeCommit, 1 => "ForgottenSa";
     detects_sent_before_commit_as_repeated_differently: SentBeforeCommit, 7 => "RepeatedDifferently";

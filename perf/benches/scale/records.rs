@@ -5,7 +5,7 @@ use crate::support::report::Row;
 use crate::{cpu_ms, result_row};
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, Keyring, MemberId, Owner, RecipientKey, State,
-    StateChange, UnknownFields, limits,
+    StateChange, limits,
 };
 use holdfast_crypto::{AeadAlgorithm, Random, SecretBytes};
 use holdfast_ike::testing::{ClientConfig, Pair};
@@ -79,14 +79,8 @@ pub(crate) fn state(sas: u32) -> (State, u64) {
                     spi: ike,
                     connection: "road".into(),
                     state,
-                    unknown_fields: UnknownFields::NONE,
                 },
-                StateChange::PutChildSa {
-                    ike,
-                    parameters,
-                    replaces: None,
-                    unknown_fields: UnknownFields::NONE,
-                },
+                StateChange::PutChildSa { ike, parameters, replaces: None, encrypted_keys: None },
             ]
         });
         index += 1;

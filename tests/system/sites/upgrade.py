@@ -1,7 +1,7 @@
 """The procedures of docs/upgrade.md, on a cluster that was set up from files.
 
 `./scripts/test upgrade` runs this site with the programs of an earlier commit. Otherwise both releases
-are the same programs, and `level_max` makes the previous release support only an earlier level.
+are the same programs, and `feature_level_max` makes the previous release support only an earlier level.
 """
 
 import re
@@ -18,9 +18,7 @@ from lab import CONFIG, NEW, OLD, Lab
 
 PAGE = "upgrade.md"
 # The highest feature level of the previous release.
-EARLIER_LEVEL = "level_max = 30\n"
-# The feature level from which a crash needs no rekey.
-MARKS_LEVEL = 26
+EARLIER_LEVEL = "feature_level_max = 35\n"
 
 
 def build(site: Site, manual: Manual) -> Lab:
@@ -34,18 +32,17 @@ def level(lab: Lab) -> int:
 
 
 @contextmanager
-def same_sas(lab: Lab, may_rekey: bool = False) -> Iterator[None]:
-    """Checks that every client keeps its IKE SA and, unless `may_rekey` is set, its Child SA."""
+def same_sas(lab: Lab) -> Iterator[None]:
+    """Checks that every client keeps its IKE SA and its Child SA."""
     before = [client.spis() for client in lab.clients]
     yield
     for client, old in zip(lab.clients, before, strict=True):
         new = client.spis()
-        is_kept = new[0] == old[0] if may_rekey else new == old
-        expect(is_kept, f"the SPIs of {client.machine.name} have changed from {old} to {new}")
+        expect(new == old, f"the SPIs of {client.machine.name} have changed from {old} to {new}")
 
 
 def crash(lab: Lab) -> None:
-    with same_sas(lab, may_rekey=level(lab) < MARKS_LEVEL):
+    with same_sas(lab):
         lab.drill()
 
 

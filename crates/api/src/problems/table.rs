@@ -17,6 +17,12 @@ problems! {
     WaitingToJoin = waiting_to_join():
         "this member is waiting to join and has not heard from the cluster yet",
         "run `holdfast cluster add` or `holdfast cluster replace` on an existing member, and check the members' addresses";
+    MemberTooOld = member_too_old(member, level) about member:
+        "member {member} is refused, because its release supports only feature level {level}",
+        "upgrade all members to 0.3.0 first, or stop all members and start them with the new release";
+    UpgradeHeld = upgrade_held(level):
+        "this release serves nothing at feature level {level}, and the level is held so that the upgrade can be rolled back",
+        "return to the previous release and upgrade to 0.3.0 first, or run `holdfast cluster finalize` on the leader";
     MemberRemoved = member_removed():
         "this member was removed from the cluster",
         "stop the daemon on this member";
@@ -50,7 +56,7 @@ problems! {
         "{sections} changed, but this member uses the previous values until it is restarted",
         "restart the standbys one by one, then run `holdfast switchover` and restart the previous owner";
     PossibleReplays = possible_replays(sas):
-        "packets of {sas} are dropped as possible replays after the failover (policy \"strict\")",
+        "packets of {sas} are dropped as possible replays after the failover, because the peer refuses a rekey",
         "no action is needed; traffic resumes when the peer's sequence numbers pass those that the previous owner may have accepted";
     TargetUnacknowledged = target_unacknowledged(target, flows) about target:
         "target {target} ({flows}) has not acknowledged the owner: its agent has not answered the announcement of the current owner",

@@ -9,7 +9,10 @@ use holdfast_ipsec::{
 };
 use std::net::IpAddr;
 
-pub(super) fn parameters_to_wire(parameters: &ChildSaParameters) -> wire::ChildParameters {
+pub(super) fn parameters_to_wire(
+    parameters: &ChildSaParameters,
+    encrypted_keys: Option<&[u8]>,
+) -> wire::ChildParameters {
     let transport = match parameters.mode {
         Mode::Tunnel => None,
         Mode::Transport { checksum_change } => {
@@ -30,6 +33,7 @@ pub(super) fn parameters_to_wire(parameters: &ChildSaParameters) -> wire::ChildP
         remote_selectors: parameters.selectors.remote.iter().map(selector_to_wire).collect(),
         connection: parameters.connection.clone(),
         transport,
+        encrypted_keys: encrypted_keys.map(<[u8]>::to_vec),
     }
 }
 

@@ -4,23 +4,23 @@
 //! although the two sides may be encrypted under different keys:
 //!
 //! * A Child SA's keys are random, so their digests can take their place. The ciphertext follows in
-//!   a field that a locked state keeps like any unknown field.
+//!   a field of its own, which a locked state keeps.
 //! * A setting may hold a weak password, so its fingerprints depend on the log key. An edit therefore
 //!   also names the stored value that it equals, and a locked state copies that value's fingerprint.
 
 use super::Keyring;
-use crate::unknown_fields::WithUnknownFields;
-use crate::wire::{self, Body, Change, EncryptedKeys, Fingerprints, Secret, SettingsStep};
+
+use crate::wire::{self, Body, Change, Fingerprints, Secret, SettingsStep};
 use crate::{CodecError, Setting, Settings};
 use holdfast_crypto::SecretBytes;
 use holdfast_options::stored::login_lines;
-use prost::Message;
+
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 enum Field<'a> {
     Opaque(&'a mut Secret),
-    ChildKeys(&'a mut WithUnknownFields<wire::ChildParameters>),
+    ChildKeys(&'a mut wire::ChildParameters),
     Setting(&'a mut wire::Setting),
 }
 
@@ -28,11 +28,9 @@ impl Field<'_> {
     fn encrypt(self, ring: &Keyring) {
         match self {
             Self::Opaque(secret) => *secret = Secret { bytes: ring.encrypt(&secret.bytes) },
-            Self::ChildKeys(WithUnknownFields { message, unknown_fields }) => {
+            Self::ChildKeys(message) => {
                 let keys: Vec<&[u8]> = child_keys(message).map(|key| &*key).collect();
-                let keys = ring.encrypt(SecretBytes::concat(&keys).as_bytes());
-                let field = EncryptedKeys { keys }.encode_to_vec();
-                *unknown_fields = Secret { bytes: [&*field, &*unknown_fields.bytes].concat() };
+                message.encrypted_keys = Some(ring.encrypt(SecretBytes::concat(&keys).as_bytes()));
                 for key in child_keys(message) {
                     let digest =
                         Sha256::new_with_prefix(b"holdfast key").chain_update(&*key).finalize();
@@ -56,16 +54,13 @@ impl Field<'_> {
             Self::Opaque(secret) => {
                 secret.bytes = std::mem::take(&mut *ring.decrypt(&secret.bytes)?)
             }
-            Self::ChildKeys(WithUnknownFields { message, unknown_fields }) => {
-                let field = EncryptedKeys::decode(&*unknown_fields.bytes).unwrap_or_default();
-                let keys = ring.decrypt(&field.keys)?;
+            Self::ChildKeys(message) => {
+                let keys = ring.decrypt(&message.encrypted_keys.take().unwrap_or_default())?;
                 let mut rest = keys.as_slice();
                 for key in child_keys(message) {
                     let own = rest.split_off(..key.len()).ok_or(CodecError::Undecryptable)?;
                     key.copy_from_slice(own);
                 }
-                let others = unknown_fields.bytes.get(field.encoded_len()..).unwrap_or_default();
-                *unknown_fields = Secret { bytes: others.to_vec() };
             }
             Self::Setting(setting) => {
                 setting.fingerprints = None;
@@ -89,8 +84,8 @@ fn proposal_of(command: &mut wire::Command) -> Option<&mut wire::SettingsChange>
 
 fn of_change(change: &mut wire::StateChange) -> Option<Field<'_>> {
     match change.change.as_mut()? {
-        Change::PutIke(ike) => ike.message.state.as_mut().map(Field::Opaque),
-        Change::PutChild(child) => child.message.parameters.as_mut().map(Field::ChildKeys),
+        Change::PutIke(ike) => ike.state.as_mut().map(Field::Opaque),
+        Change::PutChild(child) => child.parameters.as_mut().map(Field::ChildKeys),
         _ => None,
     }
 }
@@ -115,8 +110,8 @@ fn of_settings(settings: &mut wire::Settings) -> impl Iterator<Item = Field<'_>>
 }
 
 fn of_snapshot(snapshot: &mut wire::Snapshot) -> impl Iterator<Item = Field<'_>> {
-    let ike_sas = snapshot.ike_sas.iter_mut().filter_map(|it| it.message.state.as_mut());
-    let children = snapshot.children.iter_mut().filter_map(|it| it.message.parameters.as_mut());
+    let ike_sas = snapshot.ike_sas.iter_mut().filter_map(|it| it.state.as_mut());
+    let children = snapshot.children.iter_mut().filter_map(|it| it.parameters.as_mut());
     let opaque = ike_sas.chain(&mut snapshot.mark_secret).map(Field::Opaque);
     let settings = snapshot.settings.iter_mut().flat_map(of_settings);
     opaque.chain(children.map(Field::ChildKeys)).chain(settings)

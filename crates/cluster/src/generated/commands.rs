@@ -94,9 +94,9 @@ pub struct Snapshot {
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<Owner>,
     #[prost(message, repeated, tag = "4")]
-    pub ike_sas: ::prost::alloc::vec::Vec<crate::unknown_fields::WithUnknownFields<IkeSa>>,
+    pub ike_sas: ::prost::alloc::vec::Vec<IkeSa>,
     #[prost(message, repeated, tag = "5")]
-    pub children: ::prost::alloc::vec::Vec<crate::unknown_fields::WithUnknownFields<ChildSa>>,
+    pub children: ::prost::alloc::vec::Vec<ChildSa>,
     /// The IDs of the draining targets.
     #[prost(uint64, repeated, tag = "6")]
     pub draining: ::prost::alloc::vec::Vec<u64>,
@@ -285,15 +285,6 @@ pub struct Recipient {
     /// Empty if the public key is invalid.
     #[prost(bytes = "vec", tag = "3")]
     pub wrapped: ::prost::alloc::vec::Vec<u8>,
-}
-/// The field that is appended to `ChildParameters` in an encrypted log, before any unknown fields.
-/// The two `Key` messages then hold digests of the keys.
-#[derive(Eq)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct EncryptedKeys {
-    /// The ciphertext of the inbound key followed by the outbound key.
-    #[prost(bytes = "vec", tag = "250")]
-    pub keys: ::prost::alloc::vec::Vec<u8>,
 }
 /// A drain whose remaining flows move to other targets at a deadline.
 #[derive(Eq)]

@@ -26,13 +26,13 @@ pub(crate) mod state_change {
     pub enum Change {
         /// Creates or replaces the record of an IKE SA.
         #[prost(message, tag = "1")]
-        PutIke(crate::unknown_fields::WithUnknownFields<super::IkeSa>),
+        PutIke(super::IkeSa),
         /// Deletes the IKE SA with this local SPI, and its Child SAs.
         #[prost(fixed64, tag = "2")]
         DeleteIke(u64),
         /// Installs a Child SA, or moves it to another IKE SA.
         #[prost(message, tag = "3")]
-        PutChild(crate::unknown_fields::WithUnknownFields<super::PutChildSa>),
+        PutChild(super::PutChildSa),
         /// Deletes the Child SA with this inbound SPI.
         #[prost(fixed32, tag = "4")]
         DeleteChild(u32),
@@ -114,7 +114,7 @@ pub struct PutChildSa {
     #[prost(fixed64, tag = "1")]
     pub ike: u64,
     #[prost(message, optional, tag = "2")]
-    pub parameters: ::core::option::Option<crate::unknown_fields::WithUnknownFields<ChildParameters>>,
+    pub parameters: ::core::option::Option<ChildParameters>,
     /// The inbound SPI of the Child SA that the peer rekeyed to create this one.
     #[prost(fixed32, optional, tag = "30")]
     pub replaces: ::core::option::Option<u32>,
@@ -155,6 +155,10 @@ pub struct ChildParameters {
     /// Absent in tunnel mode. Written from level 4 on.
     #[prost(message, optional, tag = "13")]
     pub transport: ::core::option::Option<Transport>,
+    /// In an encrypted log, the ciphertext of the inbound key followed by the outbound key. The two
+    /// `Key` messages then hold digests of the keys.
+    #[prost(bytes = "vec", optional, tag = "250")]
+    pub encrypted_keys: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// The algorithms and the key of one direction of a Child SA.
 #[derive(Eq)]
@@ -379,7 +383,7 @@ pub struct ChildSa {
     #[prost(fixed64, tag = "1")]
     pub ike: u64,
     #[prost(message, optional, tag = "2")]
-    pub parameters: ::core::option::Option<crate::unknown_fields::WithUnknownFields<ChildParameters>>,
+    pub parameters: ::core::option::Option<ChildParameters>,
     /// The first outbound sequence number granted to the current owner.
     #[prost(uint64, tag = "3")]
     pub outbound_start: u64,

@@ -17,10 +17,10 @@ use crate::digest::sha256_words;
 use crate::limits::{SESSIONS_PER_HOLDER_MAX, SESSIONS_PER_SITE_MAX};
 use crate::{NatPorts, SessionPeer};
 
-/// The rule by which sessions get their holders, which depends on the cluster's feature level.
+/// The rule by which sessions get their holders.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HolderRule<'a> {
-    /// The holder's ID is that of the named site or of the login.
+    /// The holder's ID is that of the named site or of the login. Only old log entries use this rule.
     Fixed(&'a NatPorts),
     /// A site keeps the holder that it has.
     BySite(&'a NatPorts),

@@ -9,7 +9,7 @@ use super::{Outcome, Revision, Setting, SettingEdit, SettingMap, Settings, Undo}
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The stored value that an amendment replaces, from feature level [`crate::level::ACCOUNTS`] on.
+/// The stored value that an amendment replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Amendment {
     /// The active value, in another form that revokes no login. This must precede the setting's edit.

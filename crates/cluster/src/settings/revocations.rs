@@ -2,7 +2,7 @@
 
 use super::map::{SharedMap, Weighed, Weight};
 use crate::digest::Mixer;
-use crate::limits::SettingsLimits;
+use crate::past;
 use std::cmp::Reverse;
 
 /// For each user, the last revision that removed the user or changed the password without
@@ -62,8 +62,8 @@ impl Revocations {
     /// Mixes the revocations of VPN users' logins into the hash of the replicated configuration
     /// state.
     pub(super) fn mix_into(&self, mixer: Mixer) -> Mixer {
-        // Earlier releases mix in each revocation, and never have more than their limit.
-        if self.by_user.len() > SettingsLimits::SMALL.revocations {
+        // An older state, which never has more revocations than this, must keep its hash.
+        if self.by_user.len() > past::SMALL_SETTINGS.revocations {
             return mixer.word(self.by_user.totals().digest);
         }
         self.by_user.iter().map(|(user, at)| at.weight(user).digest).fold(mixer, Mixer::word)

@@ -1,7 +1,7 @@
 //! Tests of the replicated configuration: changes, rejections, confirmed commits and snapshots.
 
 use super::*;
-use crate::{Command, Epoch, Incarnation, MemberCommand, MemberId, Owner, level};
+use crate::{Command, Epoch, Incarnation, MemberCommand, MemberId, Owner};
 
 const OWNER: Owner = Owner { member: MemberId(1), incarnation: Incarnation(1), epoch: Epoch(1) };
 
@@ -147,14 +147,14 @@ fn unconfirmed_config_change_can_be_reverted_but_a_confirmed_one_cannot() {
 fn config_can_be_rolled_back_to_every_revision_in_the_history() {
     let mut log = Log::new();
     let mut all = vec![log.state.settings().active().clone()];
-    for step in 0..SettingsLimits::SMALL.revisions + 3 {
+    for step in 0..crate::past::SMALL_SETTINGS.revisions + 3 {
         let name = ["a", "b", "c"][step % 3];
         let edit = if step % 4 == 3 { without(name) } else { to(name, &step.to_string()) };
         log.change(vec![edit], 0);
         all.push(log.state.settings().active().clone());
     }
     let settings = log.state.settings();
-    assert_eq!(settings.revisions().len(), SettingsLimits::SMALL.revisions);
+    assert_eq!(settings.revisions().len(), crate::past::SMALL_SETTINGS.revisions);
     for (generation, expected) in all.iter().enumerate().take(all.len() - 1) {
         let back = settings.rollback_edits(generation as u64);
         let back = back.map(|edits| edited(settings.active(), &edits));
@@ -214,7 +214,8 @@ fn cluster_configuration_is_recovered_from_a_stored_log_without_decoding_sas() {
 fn oversized_config_change_is_rejected_entirely() {
     let mut log = Log::new();
     let long = "x".repeat(limits::SETTING_NAME_BYTES_MAX + 1);
-    let many = (0..=SettingsLimits::SMALL.settings).map(|n| to(&n.to_string(), "1")).collect();
+    let many =
+        (0..=crate::past::SMALL_SETTINGS.settings).map(|n| to(&n.to_string(), "1")).collect();
     for edits in [vec![to("a", "1"), to(&long, "1")], many] {
         let effects = log.propose(1, edits, 0);
         assert!(matches!(effects[..], [Effect::Refused(Refusal::TooLarge(_))]), "{effects:?}");
@@ -237,7 +238,7 @@ fn consecutive_unconfirmed_config_changes_are_reverted_together() {
     log.change(vec![to("a", "good"), to("b", "good")], 0);
     log.change(vec![to("a", "bad"), without("b"), to("c", "bad")], 60);
     // The trial outlasts the list of revisions.
-    for step in 0..SettingsLimits::SMALL.revisions {
+    for step in 0..crate::past::SMALL_SETTINGS.revisions {
         log.change(vec![to("a", &step.to_string()), to("d", "bad")], 30);
     }
     let settings = log.state.settings();
@@ -350,7 +351,7 @@ fn changing_only_the_groups_of_a_user_revokes_no_login() {
 fn oldest_revoked_vpn_logins_are_forgotten_when_their_list_is_full() {
     let mut log = Log::new();
     for round in 0..3 {
-        let names = (0..SettingsLimits::SMALL.revocations / 2)
+        let names = (0..crate::past::SMALL_SETTINGS.revocations / 2)
             .map(|number| format!("user.{round}-{number}"));
         log.change(names.clone().map(|name| to(&name, "1")).collect(), 0);
         log.change(names.map(|name| without(&name)).collect(), 0);
@@ -365,7 +366,7 @@ fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recover
     let users = || (0..5_000).map(|n| to(&format!("user.{n}"), "1")).collect::<Vec<_>>();
     let mut log = Log::new();
     let raise = |level| Command::Members(MemberCommand::RaiseLevel(level));
-    log.state.apply(2, &raise(level::SERVICES - 1));
+    log.state.apply(2, &raise(16));
     let refused = log.propose(1, users(), 0);
     assert!(matches!(refused[..], [Effect::Refused(Refusal::TooLarge(_))]), "{refused:?}");
 
@@ -375,7 +376,7 @@ fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recover
     let steps = [propose, SettingsCommand::Activate(1)];
     let steps = steps.map(|command| Command::Settings { owner: OWNER, command });
     let (mut snapshots, mut entries) = (Vec::new(), Vec::new());
-    for (index, command) in (10..).zip([raise(level::SERVICES)].into_iter().chain(steps)) {
+    for (index, command) in (10..).zip([raise(17)].into_iter().chain(steps)) {
         snapshots.push(log.state.snapshot());
         log.state.apply(index, &command);
         entries.push((index, command.encode().unwrap()));
@@ -408,7 +409,7 @@ fn user_removed_and_restored_within_one_multipart_config_change_keeps_the_vpn_lo
 #[test]
 fn history_grows_only_from_its_feature_level_and_stays_within_its_size() {
     let mut log = Log::new();
-    for (level, kept) in [(level::HISTORY - 1, 50), (level::HISTORY, 1_150)] {
+    for (level, kept) in [(30, 50), (31, 1_150)] {
         log.state
             .apply(log.state.applied() + 1, &Command::Members(MemberCommand::RaiseLevel(level)));
         for step in 0..1_100 {

@@ -187,7 +187,7 @@ fn encrypted_log_refuses_plaintext_damage_and_other_keys() {
 #[test]
 fn forced_quorum_keeps_sessions_only_if_the_survivor_has_the_log_key() {
     let (mut pair, _) = Pair::new();
-    pair.apply(&Command::Members(MemberCommand::RaiseLevel(level::CONTAINMENT)));
+    pair.apply(&Command::Members(MemberCommand::RaiseLevel(25)));
     pair.change_key();
 
     for (mut state, records) in [(pair.full, 3), (pair.witness, 0)] {

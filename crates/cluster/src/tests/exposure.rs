@@ -22,12 +22,12 @@ fn numbers(log: &Log) -> BTreeSet<u32> {
 
 #[test]
 fn exposed_sas_are_numbered_at_once_while_earlier_releases_apply_the_log() {
-    assert_eq!(numbers(&renewed(level::MARKS).0), (1..).take(MANY).collect());
+    assert_eq!(numbers(&renewed(26).0), (1..).take(MANY).collect());
 }
 
 #[test]
 fn exposed_sas_are_numbered_in_batches_and_none_escapes_by_a_rekey_or_a_snapshot() {
-    let (mut log, owner) = renewed(level::MACHINE);
+    let (mut log, owner) = renewed(27);
     assert_eq!((numbers(&log).len(), log.0.exposed_ike_sas()), (1_024, MANY));
     let rekey =
         SessionChange { ike: 2_500, step: Some(SessionStep::Rekeyed(1)), ..Default::default() };

@@ -64,7 +64,7 @@ impl Gateway {
 
 #[test]
 fn site_keeps_its_nat_ports_through_a_configuration_change_and_a_time_without_tunnels() {
-    let mut gateway = Gateway::at(level::SERVERS);
+    let mut gateway = Gateway::at(33);
     gateway.report(1, 70);
     gateway.set_block(1, 20, false);
     let holder = gateway.holder(1);
@@ -81,7 +81,7 @@ fn site_keeps_its_nat_ports_through_a_configuration_change_and_a_time_without_tu
 
 #[test]
 fn upgraded_sessions_keep_their_nat_ports_and_join_their_site_once_they_have_none() {
-    let mut gateway = Gateway::at(level::SERVERS - 1);
+    let mut gateway = Gateway::at(32);
     for ike in 1..=3 {
         gateway.report(ike, 0);
     }
@@ -89,7 +89,7 @@ fn upgraded_sessions_keep_their_nat_ports_and_join_their_site_once_they_have_non
     gateway.set_block(3, 30, false);
     let [first, second, third] = [1, 2, 3].map(|ike| gateway.holder(ike));
 
-    gateway.raise(level::SERVERS);
+    gateway.raise(33);
     gateway.report(1, 70);
     assert_eq!(gateway.report(2, 70), [Effect::NatPortsChanged { holder: first }]);
     gateway.report(3, 70);
@@ -103,13 +103,13 @@ fn upgraded_sessions_keep_their_nat_ports_and_join_their_site_once_they_have_non
 #[test]
 fn peer_that_is_away_during_the_upgrade_gets_its_nat_ports_back() {
     for named_site in [0, 70] {
-        let mut gateway = Gateway::at(level::SERVERS - 1);
+        let mut gateway = Gateway::at(32);
         gateway.report(1, named_site);
         gateway.set_block(1, 20, false);
         let holder = gateway.holder(1);
         gateway.end(1);
 
-        gateway.raise(level::SERVERS);
+        gateway.raise(33);
         gateway.report(1, 70);
         assert_eq!(gateway.holder(1), holder);
     }
@@ -117,7 +117,7 @@ fn peer_that_is_away_during_the_upgrade_gets_its_nat_ports_back() {
 
 #[test]
 fn separated_tunnels_stop_sharing_nat_ports_at_the_next_login() {
-    let mut gateway = Gateway::at(level::SERVERS);
+    let mut gateway = Gateway::at(33);
     gateway.report(1, 70);
     gateway.report(2, 70);
     gateway.set_block(1, 20, false);

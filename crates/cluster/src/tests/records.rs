@@ -271,7 +271,7 @@ proptest! {
 }
 
 #[test]
-fn child_sa_with_any_algorithm_round_trips_and_needs_the_right_feature_level() {
+fn child_sa_with_any_algorithm_round_trips() {
     for algorithm in AeadAlgorithm::every() {
         let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
         let key = SaKey::new(algorithm, &bytes).unwrap();
@@ -280,25 +280,17 @@ fn child_sa_with_any_algorithm_round_trips_and_needs_the_right_feature_level() {
         let changes = vec![put_ike(IKE), put_child(IKE, parameters)];
         let command = Command::Ike { owner: owner(1, 1, 2), changes };
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-        let old = [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16].contains(&algorithm);
-        let needed = match algorithm {
-            _ if old => level::FIRST,
-            AeadAlgorithm::Composed(both) if both.integrity.is_weak() => level::CLIENTS,
-            _ => level::ALGORITHMS,
-        };
-        assert_eq!(command.level(), needed, "{algorithm:?}");
     }
 }
 
 #[test]
-fn transport_mode_child_sa_round_trips_and_needs_its_feature_level() {
+fn transport_mode_child_sa_round_trips() {
     for checksum_change in [0, 0x1234] {
         let mut parameters = parameters(0x1000, true);
         parameters.mode = Mode::Transport { checksum_change };
         let changes = vec![put_ike(IKE), put_child(IKE, parameters.clone())];
         let command = Command::Ike { owner: owner(1, 1, 2), changes };
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-        assert_eq!(command.level(), level::TRANSPORT);
 
         let mut state = State::new();
         state.apply(1, &Command::TakeOwnership { owner: owner(1, 1, 2) });
@@ -309,12 +301,11 @@ fn transport_mode_child_sa_round_trips_and_needs_its_feature_level() {
     }
 }
 
-/// Checks that a Child SA survives the log and a snapshot, and needs the feature level `needed`.
-fn assert_child_round_trips(parameters: ChildSaParameters, needed: u32) {
+/// Checks that a Child SA survives the log and a snapshot.
+fn assert_child_round_trips(parameters: ChildSaParameters) {
     let changes = vec![put_ike(IKE), put_child(IKE, parameters.clone())];
     let command = Command::Ike { owner: owner(1, 1, 2), changes };
     assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-    assert_eq!(command.level(), needed);
 
     let mut state = State::new();
     state.apply(1, &Command::TakeOwnership { owner: owner(1, 1, 2) });
@@ -324,19 +315,19 @@ fn assert_child_round_trips(parameters: ChildSaParameters, needed: u32) {
 }
 
 #[test]
-fn child_sa_with_ipv6_selectors_round_trips_and_needs_its_feature_level() {
+fn child_sa_with_ipv6_selectors_round_trips() {
     let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
     let mut parameters = parameters(0x1000, true);
     parameters.selectors.remote.push(TrafficSelector::any_of(network));
-    assert_child_round_trips(parameters, level::IPV6);
+    assert_child_round_trips(parameters);
 }
 
 #[test]
-fn child_sa_with_an_ipv6_peer_round_trips_and_needs_its_feature_level() {
+fn child_sa_with_an_ipv6_peer_round_trips() {
     let mut parameters = parameters(0x1000, true);
     parameters.local = "2001:db8::100".parse().unwrap();
     parameters.remote = "2001:db8::10".parse().unwrap();
-    assert_child_round_trips(parameters, level::IPV6_OUTSIDE);
+    assert_child_round_trips(parameters);
 }
 
 #[test]
@@ -347,11 +338,10 @@ fn child_sa_byte_counts_survive_failovers_and_raft_snapshots() {
         let command = Command::Grant { owner, grants };
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
         log.apply(&command);
-        command.level()
     };
-    assert_eq!(grant(first, Direction::Outbound, 7_000), level::BYTE_LIFETIMES);
-    assert_eq!(grant(first, Direction::Inbound, 900), level::BYTE_LIFETIMES);
-    assert_eq!(grant(first, Direction::Outbound, 0), level::FIRST, "no lifetime counts them");
+    grant(first, Direction::Outbound, 7_000);
+    grant(first, Direction::Inbound, 900);
+    grant(first, Direction::Outbound, 0);
     log.take_ownership(owner(2, 1, 3));
     let restored = State::restore(&log.0.snapshot()).unwrap();
     let child = restored.child(spi(0x1000)).unwrap();

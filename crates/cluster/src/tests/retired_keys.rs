@@ -28,7 +28,7 @@ fn failover_with_an_incomplete_raft_log_makes_existing_child_sas_permanently_unu
         for inbound in [0x1000, 0x2000] {
             let child = log.child(inbound);
             assert!(child.has_retired_keys() && child.outbound().is_empty(), "{child:?}");
-            assert_eq!(child.floor, child.horizon, "nothing is accepted");
+            assert_eq!(child.ambiguous_up_to, child.inbound_high, "nothing is accepted");
         }
     }
 }
@@ -58,7 +58,7 @@ fn raft_snapshot_preserves_the_invalidation_of_child_sa_keys_and_node_process_id
 }
 
 #[test]
-fn raft_commands_for_sa_key_invalidation_and_node_start_round_trip_and_need_a_feature_level() {
+fn raft_commands_for_sa_key_invalidation_and_node_start_round_trip() {
     let start = ProcessIdentity { incarnation: Incarnation(3), process: u64::MAX };
     let started_command = MemberCommand::Started(vec![(MemberId(2), start)]);
     for command in [
@@ -66,14 +66,13 @@ fn raft_commands_for_sa_key_invalidation_and_node_start_round_trip_and_need_a_fe
         Command::Members(started_command),
     ] {
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-        assert_eq!(command.level(), level::CONTINUITY);
     }
 }
 
 #[test]
 fn forced_quorum_that_keeps_sessions_retires_the_keys_even_if_the_next_owner_trusts_the_log() {
     let (mut log, first) = with_children();
-    log.apply(&Command::Members(MemberCommand::RaiseLevel(level::CONTINUITY)));
+    log.apply(&Command::Members(MemberCommand::RaiseLevel(8)));
     log.apply(&Command::Exempt { owner: first, starts: vec![spi(0x1000)], ends: Vec::new() });
     log.apply(&Command::Settle { owner: first, items: Vec::new(), last: true });
 
@@ -88,7 +87,7 @@ fn forced_quorum_that_keeps_sessions_retires_the_keys_even_if_the_next_owner_tru
 #[test]
 fn forced_quorum_keeps_no_session_below_the_feature_level_of_stale_records() {
     let (mut log, _) = with_children();
-    log.apply(&Command::Members(MemberCommand::RaiseLevel(level::CONTINUITY - 1)));
+    log.apply(&Command::Members(MemberCommand::RaiseLevel(7)));
 
     log.0.force_quorum(log.0.applied() + 1, MemberId(2), &[], SessionPolicy::Keep);
     assert_eq!(log.0.records(), 0);

@@ -1,4 +1,4 @@
-//! Tests of settlement, in which an owner records its final sequence numbers for a switchover.
+//! Replays the settlements with which earlier releases recorded a switchover.
 
 use super::*;
 use holdfast_ipsec::ReplaySnapshot;
@@ -18,16 +18,20 @@ fn successor_continues_with_the_exact_sequence_numbers_after_a_switchover() {
     let high = log.child(0x1000).outbound_high;
     let stopped = item(0x1000, 700, 90, &[(80, 82)]);
     assert!(log.apply(&settle(first, vec![stopped.clone()], false)).is_empty());
-    let effects = log.apply(&settle(first, vec![], true));
-    assert_eq!(effects, [Effect::Settled(Settlement::Complete)]);
+    log.apply(&settle(first, vec![], true));
+    assert_eq!(log.0.settlement, Settlement::Complete);
     log.take_ownership(owner(2, 1, 3));
     let child = log.child(0x1000);
     assert_eq!(child.outbound(), SequenceRange::new(700, high.max(700 + 4_096)));
-    assert_eq!((child.floor, &child.edge), (0, &stopped.edge));
-    assert_eq!(child.horizon, 90 + numbers::INITIAL_HORIZON_PACKETS);
+    assert_eq!((child.ambiguous_up_to, &child.inherited_window), (0, &stopped.edge));
+    assert_eq!(child.inbound_high, 90 + 128);
     let idle = log.child(0x2000);
-    assert_eq!((idle.outbound_start, idle.floor, idle.edge.right_edge), (1, 0, 0), "had no packet");
-    assert_eq!(log.0.settlement(), Settlement::Open);
+    assert_eq!(
+        (idle.outbound_start, idle.ambiguous_up_to, idle.inherited_window.right_edge),
+        (1, 0, 0),
+        "had no packet"
+    );
+    assert_eq!(log.0.settlement, Settlement::Open);
 }
 
 #[test]
@@ -48,8 +52,11 @@ fn switchover_with_incomplete_final_sequence_numbers_is_treated_like_a_crash() {
     let before = log.child(0x1000).clone();
     log.take_ownership(owner(2, 1, 3));
     let child = log.child(0x1000);
-    assert_eq!((child.outbound_start, child.floor), (before.outbound_high, before.horizon));
-    assert_eq!(child.edge, ReplaySnapshot::at(before.horizon));
+    assert_eq!(
+        (child.outbound_start, child.ambiguous_up_to),
+        (before.outbound_high, before.inbound_high)
+    );
+    assert_eq!(child.inherited_window, ReplaySnapshot::at(before.inbound_high));
 }
 
 #[test]
@@ -64,10 +71,11 @@ fn switchover_with_impossible_final_sequence_numbers_is_treated_like_a_crash() {
     for wrong in impossible {
         let (mut log, _) = with_children();
         let items = vec![item(0x2000, 9, 9, &[]), wrong];
-        assert_eq!(log.apply(&settle(first, items, true)), [Effect::Settled(Settlement::Void)]);
+        log.apply(&settle(first, items, true));
+        assert_eq!(log.0.settlement, Settlement::Void);
         let before = log.child(0x2000).clone();
         log.take_ownership(owner(2, 1, 3));
-        assert_eq!(log.child(0x2000).floor, before.horizon);
+        assert_eq!(log.child(0x2000).ambiguous_up_to, before.inbound_high);
     }
 }
 
@@ -76,10 +84,13 @@ fn switchover_keeps_the_anti_replay_lower_bound_of_an_earlier_failover() {
     let (mut log, _) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
-    let floor = log.child(0x1000).floor;
+    let floor = log.child(0x1000).ambiguous_up_to;
     log.apply(&settle(second, vec![item(0x1000, 5_000, floor + 7, &[])], true));
     log.take_ownership(owner(3, 1, 4));
-    assert_eq!((log.child(0x1000).floor, log.child(0x1000).edge.right_edge), (floor, floor + 7));
+    assert_eq!(
+        (log.child(0x1000).ambiguous_up_to, log.child(0x1000).inherited_window.right_edge),
+        (floor, floor + 7)
+    );
 }
 
 #[test]
@@ -103,5 +114,5 @@ fn final_sequence_numbers_from_a_node_that_is_not_active_are_rejected() {
         log.apply(&settle(outsider, vec![], true)),
         [Effect::Refused(Refusal::NotOwner { claimed: outsider, current: Some(first) })]
     );
-    assert_eq!(log.0.settlement(), Settlement::Open);
+    assert_eq!(log.0.settlement, Settlement::Open);
 }

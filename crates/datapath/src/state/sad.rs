@@ -88,7 +88,7 @@ impl Inbound {
     }
 
     pub(crate) fn allow(&mut self, Allowance { last, report_at }: Allowance) {
-        self.sa.set_horizon(last);
+        self.sa.set_volume_limit(last);
         self.report_at = report_at;
     }
 

@@ -159,8 +159,8 @@ pub enum TakeoverPolicy {
     /// After a failover, ask the peer to skip the ESP sequence numbers that the failed node may
     /// have accepted (RFC 6311). Falls back to rekeying if the peer does not support that.
     Sync,
-    /// After a failover, drop ESP until the peer's sequence numbers have passed those that the
-    /// failed node may have accepted.
+    /// Leave the rekey to the peer. That is done only for a peer that refuses ours, so a connection
+    /// with this policy is treated as with [`Self::Renew`].
     Strict,
     /// After a failover, initiate new IKE SAs to the recorded peers, and abandon the old SAs.
     Reestablish,

@@ -132,11 +132,11 @@ impl FastPathBatch<'_> {
 
     /// Accepts an authentic ESP packet with a [`PlainPacket`] of `len` bytes, whose flow the caller
     /// has checked against the selectors. Returns `None`, and changes nothing, unless the sequence
-    /// number is new and within the SA's volume lifetime (its horizon).
+    /// number is new and within the SA's volume lifetime.
     #[inline]
     pub fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();
-        if sequence <= self.sa.initial_edge || sequence > self.sa.horizon {
+        if sequence <= self.sa.initial_edge || sequence > self.sa.volume_limit {
             return None;
         }
         if sequence == self.next {

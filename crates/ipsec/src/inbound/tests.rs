@@ -1,4 +1,4 @@
-//! Tests for inbound ESP: the replay window, floor and horizon, and forged and malformed packets.
+//! Tests for inbound ESP: the replay window, floor and volume limit, and forged and malformed packets.
 
 mod ipv6;
 mod separate_integrity;
@@ -300,7 +300,7 @@ fn inbound_sa_counts_lost_and_reordered_packets_as_missing() {
 }
 
 #[test]
-fn esp_packets_above_the_horizon_are_dropped_until_it_is_raised() {
+fn esp_packets_above_the_volume_limit_are_dropped_until_it_is_raised() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 0, 128);
@@ -312,11 +312,11 @@ fn esp_packets_above_the_horizon_are_dropped_until_it_is_raised() {
         assert_eq!(refused(forged, &mut receiver), DropReason::IcvMismatch);
         assert_eq!((receiver.right_edge(), receiver.highest_authenticated()), (128, 70_000));
 
-        receiver.set_horizon(70_100);
-        assert_eq!(receiver.horizon(), 70_100);
+        receiver.set_volume_limit(70_100);
+        assert_eq!(receiver.volume_limit(), 70_100);
         assert_eq!(accepted(tunnel.numbered(129), &mut receiver), 129);
         assert_eq!(accepted(tunnel.numbered(70_000), &mut receiver), 70_000);
-        receiver.set_horizon(70_000);
+        receiver.set_volume_limit(70_000);
         assert_eq!(refused(tunnel.numbered(70_001), &mut receiver), DropReason::HorizonExceeded);
     }
 }
@@ -349,10 +349,10 @@ fn deliveries() -> impl Strategy<Value = Vec<u64>> {
 }
 
 /// Returns the `numbers` that an SA must deliver: the first copy of each number above `floor` and up
-/// to `horizon`, unless the replay window has passed it.
-fn deliverable(numbers: &[u64], floor: u64, horizon: u64, window: u32) -> Vec<u64> {
+/// to `volume_limit`, unless the replay window has passed it.
+fn deliverable(numbers: &[u64], floor: u64, volume_limit: u64, window: u32) -> Vec<u64> {
     let mut delivered = Vec::new();
-    for &number in numbers.iter().filter(|&&number| floor < number && number <= horizon) {
+    for &number in numbers.iter().filter(|&&number| floor < number && number <= volume_limit) {
         if delivered.iter().all(|&it| it != number && it < number + u64::from(window)) {
             delivered.push(number);
         }
@@ -363,7 +363,7 @@ fn deliverable(numbers: &[u64], floor: u64, horizon: u64, window: u32) -> Vec<u6
 proptest! {
     #[test]
     fn no_sequence_number_is_delivered_twice_across_a_failover(
-        before in deliveries(), after in deliveries(), horizon in 1..300_u64, esn: bool,
+        before in deliveries(), after in deliveries(), volume_limit in 1..300_u64, esn: bool,
     ) {
         let tunnel = Tunnel::new(esn);
         let deliver = |receiver: &mut InboundSa, numbers: Vec<u64>| -> Vec<u64> {
@@ -373,16 +373,16 @@ proptest! {
                 .collect()
         };
         let window = tunnel.parameters.window_packets;
-        let mut expected = deliverable(&before, 0, horizon, window);
-        expected.extend(deliverable(&after, horizon, horizon + 128, window));
-        let mut first = InboundSa::new(&tunnel.parameters, 0, horizon);
+        let mut expected = deliverable(&before, 0, volume_limit, window);
+        expected.extend(deliverable(&after, volume_limit, volume_limit + 128, window));
+        let mut first = InboundSa::new(&tunnel.parameters, 0, volume_limit);
         let mut delivered = deliver(&mut first, before);
-        // The new owner only knows the committed horizon.
-        let mut second = InboundSa::new(&tunnel.parameters, horizon, horizon + 128);
+        // The new owner only knows the committed volume limit.
+        let mut second = InboundSa::new(&tunnel.parameters, volume_limit, volume_limit + 128);
         delivered.extend(deliver(&mut second, after));
 
         prop_assert_eq!(&delivered, &expected);
-        prop_assert!(delivered.iter().all(|&number| number <= horizon + 128));
+        prop_assert!(delivered.iter().all(|&number| number <= volume_limit + 128));
         let count = delivered.len();
         delivered.sort_unstable();
         delivered.dedup();
@@ -437,11 +437,11 @@ proptest! {
 
     #[test]
     fn inbound_sa_rejects_arbitrary_input_without_panicking(
-        mut esp in prop::collection::vec(any::<u8>(), 0..200), esn: bool, floor: u64, horizon: u64,
+        mut esp in prop::collection::vec(any::<u8>(), 0..200), esn: bool, floor: u64, volume_limit: u64,
         with_spi: bool,
     ) {
         let tunnel = Tunnel::new(esn);
-        let mut receiver = InboundSa::new(&tunnel.parameters, floor, horizon);
+        let mut receiver = InboundSa::new(&tunnel.parameters, floor, volume_limit);
         if let (true, Some(spi)) = (with_spi, esp.get_mut(..4)) {
             spi.copy_from_slice(&tunnel.parameters.inbound_spi.get().to_be_bytes());
         }
@@ -482,7 +482,7 @@ fn restarting_an_inbound_sa_resets_its_counters_and_applies_the_given_replay_sta
 
     receiver.restart(6, 9, 11);
     assert_eq!((receiver.packets(), receiver.bytes()), (0, 0));
-    assert_eq!((receiver.floor(), receiver.horizon(), receiver.right_edge()), (6, 11, 9));
+    assert_eq!((receiver.floor(), receiver.volume_limit(), receiver.right_edge()), (6, 11, 9));
     assert_eq!(receiver.highest_authenticated(), 9);
     assert_eq!(refused(packets[5].clone(), &mut receiver), DropReason::Ambiguous);
     assert_eq!(refused(packets[6].clone(), &mut receiver), DropReason::Replayed);

@@ -8,7 +8,7 @@
 use crate::process::{Claim, Ending, Process, SAS, State};
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated, set_mutation};
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, Order, Output, View};
+use holdfast_marks::{Order, Output, View};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,16 +53,7 @@ impl Model {
         let configuration = Configuration::of_voters(ids.clone());
         let state = State {
             term: 0,
-            view: View {
-                configuration,
-                registered: ids.clone().zip(0..).collect(),
-                needs_horizons: false,
-                encoding: if seed.is_multiple_of(4) {
-                    Encoding::Absolute
-                } else {
-                    Encoding::Incremental
-                },
-            },
+            view: View { configuration, registered: ids.clone().zip(0..).collect() },
             sas: std::array::from_fn(|cell| SaId(10 + cell as u64)),
             exempt: BTreeSet::new(),
             cut_off: BTreeSet::new(),

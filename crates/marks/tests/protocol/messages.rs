@@ -3,7 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{BATCH_INTERVAL_US, Encoding, Marks, Order, Output, Replicator, Report, View};
+use holdfast_marks::{BATCH_INTERVAL_US, Marks, Order, Output, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
@@ -24,8 +24,6 @@ impl Members {
         let view = View {
             configuration: Configuration::of_voters(ids),
             registered: ids.map(|id| (id, id.0)).into(),
-            needs_horizons: false,
-            encoding: Encoding::Incremental,
         };
         let replicators = [(0, vec![Arc::clone(&cells)]), (1, Vec::new())].map(|(id, workers)| {
             let mut replicator = Replicator::new(MemberId(id), id, workers);

@@ -3,9 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{
-    BATCH_INTERVAL_US, Bottleneck, Encoding, Order, Output, Replicator, Report, View,
-};
+use holdfast_marks::{BATCH_INTERVAL_US, Bottleneck, Order, Output, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 use std::collections::VecDeque;
@@ -49,13 +47,11 @@ struct Measured {
 
 impl Cluster {
     /// Returns a cluster in which all members have a mark for every SA.
-    fn new(encoding: Encoding) -> Self {
+    fn new() -> Self {
         let (ids, cells) = ([0, 1, 2].map(MemberId), Arc::new(MarkCells::new(SAS)));
         let view = View {
             configuration: Configuration::of_voters(ids),
             registered: ids.map(|id| (id, id.0)).into(),
-            needs_horizons: false,
-            encoding,
         };
         let workers = |id| Vec::from_iter((id == OWNER).then(|| Arc::clone(&cells)));
         let mut cluster = Self {
@@ -157,19 +153,18 @@ impl Cluster {
 }
 
 #[test]
-fn increments_take_about_one_byte_for_each_packet_and_absolute_marks_five() {
-    let tenths_of_bytes = [Encoding::Incremental, Encoding::Absolute].map(|encoding| {
-        let mut cluster = Cluster::new(encoding);
-        let Measured { packets, bytes, .. } = cluster.run(20, FULL_LOAD);
-        cluster.assert_recovery();
-        10 * bytes / 2 / packets
-    });
-    assert!(matches!(tenths_of_bytes, [9..=13, 50..=60]), "{tenths_of_bytes:?}");
+fn increments_take_about_one_byte_for_each_packet() {
+    let mut cluster = Cluster::new();
+    let Measured { packets, bytes, .. } = cluster.run(20, FULL_LOAD);
+    cluster.assert_recovery();
+
+    let tenths_of_bytes = 10 * bytes / 2 / packets;
+    assert!((9..=13).contains(&tenths_of_bytes), "{tenths_of_bytes}");
 }
 
 #[test]
 fn owner_whose_batches_are_slow_uses_under_half_of_its_cpu_and_says_so() {
-    let mut cluster = Cluster::new(Encoding::Incremental);
+    let mut cluster = Cluster::new();
     cluster.batch_ns = 4_000_000;
     cluster.run(50, 10);
 
@@ -182,7 +177,7 @@ fn owner_whose_batches_are_slow_uses_under_half_of_its_cpu_and_says_so() {
 #[test]
 fn owner_rests_after_a_batch_however_long_it_takes() {
     let percent = [10, 16, 25].map(|batch_ms| {
-        let mut cluster = Cluster::new(Encoding::Incremental);
+        let mut cluster = Cluster::new();
         cluster.batch_ns = batch_ms * 1_000_000;
 
         let start = cluster.now;
@@ -203,7 +198,7 @@ fn work_of_a_takeover_delays_no_packet() {
 
 #[test]
 fn owner_whose_batches_are_quick_does_not_rest() {
-    let mut cluster = Cluster::new(Encoding::Incremental);
+    let mut cluster = Cluster::new();
     cluster.batch_ns = 200_000;
 
     let Measured { cpu_ns, progress, .. } = cluster.run(1_000, 10);
@@ -213,7 +208,7 @@ fn owner_whose_batches_are_quick_does_not_rest() {
 
 #[test]
 fn narrow_link_delays_the_packets_but_holds_only_one_large_update_for_each_follower() {
-    let mut cluster = Cluster::new(Encoding::Incremental);
+    let mut cluster = Cluster::new();
     cluster.ns_per_byte = NARROW_LINK_NS;
 
     let Measured { longest_queue_ns, progress, .. } = cluster.run(300, FULL_LOAD);
@@ -225,7 +220,7 @@ fn narrow_link_delays_the_packets_but_holds_only_one_large_update_for_each_follo
 
 #[test]
 fn followers_still_get_increments_after_their_narrow_link_has_stalled() {
-    let mut cluster = Cluster::new(Encoding::Incremental);
+    let mut cluster = Cluster::new();
     cluster.ns_per_byte = NARROW_LINK_NS;
     cluster.run(20, FULL_LOAD);
     cluster.link.iter_mut().for_each(|(arrival, ..)| *arrival = arrival.plus_ms(200));
@@ -244,5 +239,5 @@ fn follower_rests_after_much_work_but_not_for_long_after_a_pause_of_its_machine(
         follower.rest_end().map(|end| end.ms_since(now))
     };
     assert_eq!([3, 9, 500].map(rest_after_ms), [0, 7, 20].map(Some));
-    assert_eq!(Cluster::new(Encoding::Incremental).members[0].rest_end(), None);
+    assert_eq!(Cluster::new().members[0].rest_end(), None);
 }

@@ -3,7 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, Order, Output, Replicator, Report, View};
+use holdfast_marks::{Order, Output, Replicator, Report, View};
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,8 +37,6 @@ impl Cluster {
         let view = View {
             configuration: Configuration::of_voters(ids),
             registered: ids.map(|id| (id, id.0)).into(),
-            needs_horizons: false,
-            encoding: Encoding::Incremental,
         };
         let workers = |id| Vec::from_iter((id == OWNER).then(|| Arc::clone(&cells)));
         let members = ids.map(|id| Replicator::new(id, id.0, workers(id)));

@@ -22,14 +22,9 @@ struct Pair {
     wakes: usize,
 }
 
-fn view(voters: u64, needs_horizons: bool) -> Order {
+fn view(voters: u64) -> Order {
     let configuration = Configuration::of_voters((0..voters).map(MemberId));
-    Order::View(View {
-        configuration,
-        registered: [(STANDBY, 1)].into(),
-        needs_horizons,
-        ..View::default()
-    })
+    Order::View(View { configuration, registered: [(STANDBY, 1)].into(), ..View::default() })
 }
 
 impl Pair {
@@ -94,35 +89,20 @@ impl Pair {
 
 #[test]
 fn gate_is_open_only_while_the_owner_is_the_only_voter() {
-    let mut pair = Pair::leading(view(1, false));
+    let mut pair = Pair::leading(view(1));
     let next = pair.receive(1) + 1;
     assert!(pair.passes(next));
     assert_eq!(pair.wakes, 1);
 
-    pair.order(view(2, false));
+    pair.order(view(2));
     assert!(!pair.passes(next));
-    pair.order(view(1, false));
+    pair.order(view(1));
     assert!(pair.passes(next));
 
     pair.cells.queue_packet(0, SA, 2);
     pair.order(Order::Follow);
     assert!(!pair.passes(next));
     assert_eq!((pair.owner.mark(SA), pair.owner.poll_timeout()), (2, None));
-}
-
-#[test]
-fn packets_wait_for_their_own_horizons_until_marks_replace_those() {
-    let mut pair = Pair::leading(view(1, true));
-    let tickets = [1, 2, 3].map(|mark| pair.receive(mark));
-    assert_eq!(tickets.map(|it| pair.passes(it)), [false; 3]);
-
-    pair.order(Order::Covered);
-    assert_eq!(tickets.map(|it| pair.passes(it)), [true, false, false]);
-    assert_eq!(pair.reports[1..], [1, 3].map(|mark| Report::Uncovered(vec![(SA, mark)])));
-
-    pair.order(view(2, false));
-    (0..2).for_each(|_| pair.answer());
-    assert_eq!(tickets.map(|it| pair.passes(it)), [true; 3]);
 }
 
 #[test]
@@ -136,13 +116,13 @@ fn packet_waits_until_the_process_that_holds_its_mark_is_registered() {
     (0..2).for_each(|_| pair.answer());
     assert_eq!((pair.standby.mark(SA), pair.passes(ticket)), (1, false));
 
-    pair.order(view(2, false));
+    pair.order(view(2));
     assert!(pair.passes(ticket));
 }
 
 #[test]
 fn flush_is_reported_only_after_its_own_batch_and_wakes_no_worker() {
-    let mut pair = Pair::leading(view(2, false));
+    let mut pair = Pair::leading(view(2));
     pair.receive(1);
     pair.owner.handle_order(pair.now, Order::Flush(8));
 
@@ -154,7 +134,7 @@ fn flush_is_reported_only_after_its_own_batch_and_wakes_no_worker() {
 
 #[test]
 fn owner_is_due_soon_only_for_packets_or_unanswered_requests() {
-    let mut pair = Pair::leading(view(2, false));
+    let mut pair = Pair::leading(view(2));
     assert_eq!(pair.owner.poll_timeout(), Some(Nanos::from_ms(100)));
 
     pair.cells.queue_packet(0, SA, 1);
@@ -169,8 +149,8 @@ fn owner_is_due_soon_only_for_packets_or_unanswered_requests() {
 
 #[test]
 fn new_member_gets_one_probe_and_is_reported_once_it_has_the_table() {
-    let mut pair = Pair::leading(view(1, false));
-    pair.order(view(2, false));
+    let mut pair = Pair::leading(view(1));
+    pair.order(view(2));
     pair.wait_us(1);
     assert_eq!(pair.requests.len(), 1);
     assert_eq!(pair.owner.poll_timeout(), Some(Nanos::from_ms(2)));
@@ -183,7 +163,7 @@ fn new_member_gets_one_probe_and_is_reported_once_it_has_the_table() {
 
 #[test]
 fn silent_member_is_reported_once_and_again_when_it_answers() {
-    let mut pair = Pair::leading(view(2, false));
+    let mut pair = Pair::leading(view(2));
     pair.receive(1);
     for (us, reports) in [(499_999, 0), (1, 1), (1, 1)] {
         pair.wait_us(us);
@@ -197,7 +177,7 @@ fn silent_member_is_reported_once_and_again_when_it_answers() {
 #[test]
 fn average_wait_is_reported_ten_times_a_second_unless_the_gate_is_open() {
     for (voters, expected) in [(2, vec![23_125]), (1, vec![])] {
-        let mut pair = Pair::leading(view(voters, false));
+        let mut pair = Pair::leading(view(voters));
         for mark in 1..=4 {
             pair.receive(mark);
             pair.wait_us(40_000);
@@ -214,7 +194,7 @@ fn average_wait_is_reported_ten_times_a_second_unless_the_gate_is_open() {
 
 #[test]
 fn changed_marks_are_sampled_every_50_ms() {
-    let mut pair = Pair::leading(view(1, false));
+    let mut pair = Pair::leading(view(1));
     pair.receive(3);
     for (us, samples) in [(49_000, 0), (500, 1), (500, 1)] {
         pair.wait_us(us);
@@ -224,7 +204,7 @@ fn changed_marks_are_sampled_every_50_ms() {
 
 #[test]
 fn inherited_marks_are_adopted_but_no_term_is_led_twice() {
-    let mut pair = Pair::leading(view(1, false));
+    let mut pair = Pair::leading(view(1));
     pair.order(Order::Inherit(vec![(SA, 9)]));
     for (term, adoptions) in [(TERM, 0), (TERM + 1, 1)] {
         pair.order(Order::Read(term));
@@ -235,7 +215,7 @@ fn inherited_marks_are_adopted_but_no_term_is_led_twice() {
 
 #[test]
 fn leader_reads_each_member_once_and_ignores_other_messages_than_replies_of_its_term() {
-    let mut pair = Pair::leading(view(2, false));
+    let mut pair = Pair::leading(view(2));
     pair.receive(1);
     pair.reports.clear();
     pair.owner.handle_order(pair.now, Order::Read(TERM + 1));

@@ -3,7 +3,7 @@
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_datapath::MarkCells;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, MESSAGE_BYTES_MAX, Order, Output, Replicator, View, is_message};
+use holdfast_marks::{MESSAGE_BYTES_MAX, Order, Output, Replicator, View, is_message};
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
@@ -39,11 +39,7 @@ const READS: [[&[u8]; 2]; 2] = [
     ],
 ];
 
-/// The second update as releases up to level 34 write it, with the changes in the order of their time.
-const UNSORTED_UPDATE: &[u8] =
-    b"M\x09\x03\x02\xac\x02\x09\x02\x09\x03\x02\x80\x80\x80\x80\x10\x01\x00\x00";
-
-/// Another second update, from level 35 on: increments of 3 and 200, and a new SA.
+/// Another second update: increments of 3 and 200, and a new SA.
 const INCREMENTS: &[u8] = b"M\x09\x03\x04\xac\x02\x09\x02\x09\x03\x04\x02\x07\xc0\x01\x05\x06\x01";
 
 fn sent(replicator: &mut Replicator, now: Nanos) -> Vec<Vec<u8>> {
@@ -55,10 +51,10 @@ fn sent(replicator: &mut Replicator, now: Nanos) -> Vec<Vec<u8>> {
     std::iter::from_fn(|| replicator.poll_output()).filter_map(message).collect()
 }
 
-fn view(encoding: Encoding) -> Order {
+fn view() -> Order {
     let configuration = Configuration::of_voters([OWNER, STANDBY]);
     let registered = [(STANDBY, STANDBY_PROCESS)].into();
-    Order::View(View { configuration, registered, needs_horizons: false, encoding })
+    Order::View(View { configuration, registered })
 }
 
 #[test]
@@ -66,7 +62,7 @@ fn owner_writes_the_stored_requests_and_reads_their_replies() {
     let [read, first, second, probe] = EXCHANGES;
     let (now, cells) = (Nanos::ZERO, Arc::new(MarkCells::new(2)));
     let mut owner = Replicator::new(OWNER, 1, vec![Arc::clone(&cells)]);
-    owner.handle_order(now, view(Encoding::Absolute));
+    owner.handle_order(now, view());
     cells.queue_packet(0, SAS[0], 10);
     cells.queue_packet(1, SAS[1], 11);
 
@@ -100,19 +96,10 @@ fn standby_reads_the_stored_requests_and_writes_their_replies() {
 }
 
 #[test]
-fn standby_reads_changes_in_any_order() {
-    let mut standby = Replicator::new(STANDBY, STANDBY_PROCESS, Vec::new());
-    for update in [EXCHANGES[1][0], UNSORTED_UPDATE] {
-        assert!(standby.handle_message(Nanos::ZERO, OWNER, update));
-    }
-    assert_eq!(SAS.map(|sa| standby.mark(sa)), [0, 1 << 32]);
-}
-
-#[test]
 fn owner_writes_the_stored_increments_and_a_standby_applies_them_once() {
     let (now, cells) = (Nanos::ZERO, Arc::new(MarkCells::new(3)));
     let mut owner = Replicator::new(OWNER, 1, vec![Arc::clone(&cells)]);
-    owner.handle_order(now, view(Encoding::Incremental));
+    owner.handle_order(now, view());
     cells.queue_packet(0, SAS[0], 10);
     cells.queue_packet(1, SAS[1], 11);
     for (order, [request, reply]) in [Order::Read(9), Order::Lead].into_iter().zip(EXCHANGES) {
@@ -139,7 +126,7 @@ fn successor_reads_the_stored_reply_with_a_delta() {
     let (now, [request, reply]) = (Nanos::ZERO, READS[1]);
     let mut successor = Replicator::new(OWNER, STANDBY_PROCESS, Vec::new());
     successor.handle_message(now, MemberId(3), EXCHANGES[1][0]);
-    successor.handle_order(now, view(Encoding::Absolute));
+    successor.handle_order(now, view());
     successor.handle_order(now, Order::Read(10));
     assert_eq!(sent(&mut successor, now), [EXCHANGES[1][1], request]);
 

@@ -7,7 +7,7 @@ use super::limits;
 use super::peering::Visit;
 use crate::event::MemberEvent;
 use holdfast_bgp::{IpNet, Path, Session, Unusable};
-use holdfast_cluster::{BgpPath, BgpStep, level};
+use holdfast_cluster::{BgpPath, BgpStep};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -133,11 +133,7 @@ impl Import {
             true
         });
         if !prefixes.is_empty() {
-            let (no_export, origin) = if visit.facts.level >= level::TUNNELS {
-                (path.no_export, path.origin.into())
-            } else {
-                (false, 0)
-            };
+            let (no_export, origin) = (path.no_export, path.origin.into());
             let path =
                 BgpPath { as_path: path.as_path, med: path.med.unwrap_or(0), no_export, origin };
             visit.steps.push(BgpStep::Learn(Arc::new(path), prefixes));
@@ -157,8 +153,7 @@ impl Import {
         let is_new = is_changed && self.checked.is_none();
         // Without route refresh, the request is a reset, which only a changed filter justifies.
         let may_ask = is_new || now >= self.next_refresh && session.status().route_refresh;
-        let lacks_communities = visit.facts.level >= level::TUNNELS
-            && !std::mem::replace(&mut record.knows_communities, true)
+        let lacks_communities = !std::mem::replace(&mut record.knows_communities, true)
             && visit.neighbour.tunnel.is_some()
             && session.is_established()
             && session.status().route_refresh;

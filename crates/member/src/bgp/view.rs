@@ -5,7 +5,6 @@ use super::neighbour::{self, Neighbour};
 use crate::member::Member;
 use crate::routing::TunnelId;
 use holdfast_api::{BgpSession, RoutingStatus};
-use holdfast_cluster::level;
 use holdfast_cluster::limits::BGP_PATHS_MAX;
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
@@ -69,9 +68,6 @@ impl Member {
 
     /// Returns the reason why a neighbour may stay without a session record.
     fn bgp_obstacle(&self) -> Option<&'static str> {
-        if self.cx.level() < level::ROUTING {
-            return Some("BGP needs feature level 24; see `holdfast cluster status`");
-        }
         let is_crowded = super::shares::may_refuse_session(self.state().bgp().sessions().len());
         is_crowded.then_some("the connection has used up its share of the cluster's BGP sessions")
     }

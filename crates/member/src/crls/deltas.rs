@@ -11,31 +11,14 @@ use super::CrlKeeper;
 use super::points::is_point;
 use super::schedule::Schedule;
 use holdfast_cluster::limits::CRL_URL_BYTES_MAX;
-use holdfast_cluster::{Crls, DELTA_CRL_PREFIX, StoredCrl, level};
+use holdfast_cluster::{Crls, DELTA_CRL_PREFIX, StoredCrl};
 use holdfast_packet::Nanos;
-use holdfast_pki::{CaStore, CrlPoint, DownloadedCrl};
+use holdfast_pki::{CrlPoint, DownloadedCrl};
 use std::sync::Arc;
 
 /// The maximum number of URLs that one download of a delta CRL tries. CAs announce one or two, and
 /// each can delay the other downloads by a minute.
 const MIRRORS_MAX: usize = 4;
-
-/// The reason why the delta CRLs that a complete CRL announces are not downloaded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Skipped {
-    /// Members of an older release could not apply a delta CRL.
-    Level,
-    NoHttpUrl,
-}
-
-impl Skipped {
-    pub(super) const fn reason(self) -> &'static str {
-        match self {
-            Self::Level => "delta CRLs are not applied until the cluster reaches feature level 20",
-            Self::NoHttpUrl => "its delta CRL is not applied, because it has no HTTP or HTTPS URL",
-        }
-    }
-}
 
 /// Returns the configured URL or the distribution point to which the name of a stored CRL belongs.
 pub(super) fn configured_url(name: &str) -> &str {
@@ -45,18 +28,6 @@ pub(super) fn configured_url(name: &str) -> &str {
 /// Returns the name under which an orphaned delta CRL is kept. No configured URL has this form.
 fn kept_name(list: &StoredCrl) -> String {
     format!("{DELTA_CRL_PREFIX}kept:{:016x}", list.digest())
-}
-
-/// Checks that all members of a cluster at feature level `level` can read the CRLs in `cas`.
-pub(crate) fn check_level(cas: &CaStore, level: u32) -> Result<(), String> {
-    if level < level::STRICT_ACCESS && cas.has_configured_delta() {
-        return Err(format!(
-            "a delta CRL in crl_file needs feature level {}, and the cluster is at feature level \
-             {level}; finish the upgrade of all members, or leave the delta CRL out",
-            level::STRICT_ACCESS
-        ));
-    }
-    Ok(())
 }
 
 impl CrlKeeper {
@@ -75,9 +46,7 @@ impl CrlKeeper {
             }
             let mirrors: Vec<_> = mirrors.take(MIRRORS_MAX).collect();
             if mirrors.is_empty() {
-                skipped.push((url.clone(), Skipped::NoHttpUrl));
-            } else if !self.allows_deltas {
-                skipped.push((url.clone(), Skipped::Level));
+                skipped.push(url.clone());
             } else {
                 wanted.push((format!("{DELTA_CRL_PREFIX}{url}"), schedule.source.clone(), mirrors));
             }

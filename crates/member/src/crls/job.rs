@@ -1,6 +1,6 @@
 //! The slow work on CRLs, which the I/O shell runs outside the time-critical thread.
 
-use super::deltas::{Skipped, configured_url};
+use super::deltas::configured_url;
 use super::points::{POINTS_BYTES_MAX, is_point};
 use holdfast_cluster::limits::{CRL_BYTES_MAX, CRLS_BYTES_MAX};
 use holdfast_cluster::{CrlOrigin, Crls, StoredCrl};
@@ -121,11 +121,6 @@ impl DownloadFailure {
             &reason,
             "remove a URL from crl_url, set crl_url = [] for a CA that needs no CRL, or have the CAs issue smaller CRLs",
         )
-    }
-
-    pub(super) fn below_level() -> Self {
-        let remedy = "finish the upgrade of all members; see `holdfast cluster status`";
-        Self::new(Skipped::Level.reason(), remedy)
     }
 
     pub(super) fn not_stored() -> Self {

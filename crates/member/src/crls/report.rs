@@ -10,7 +10,9 @@ use holdfast_packet::Nanos;
 use holdfast_pki::CRL_POINTS_MAX;
 use std::collections::BTreeSet;
 
-const NOT_SHARED: &str = "CRLs are downloaded only with a cluster-wide configuration at feature level 17; see `holdfast config show` and `holdfast cluster status`";
+const NOT_SHARED: &str =
+    "CRLs are downloaded only with a cluster-wide configuration ; see `holdfast config show`";
+const DELTA_SKIPPED: &str = "its delta CRL is not applied, because it has no HTTP or HTTPS URL";
 
 impl CrlKeeper {
     /// Returns the download status and the current CRL's details for each CRL URL, with
@@ -45,7 +47,11 @@ impl CrlKeeper {
                 error: schedule.failure.as_ref().map(|it| it.reason.clone()).unwrap_or_default(),
                 in_progress: schedule.is_requested || is_transferred || self.is_behind(cx),
                 delta: self.is_delta(url),
-                delta_skipped: self.skipped_deltas.get(url).map_or("", |it| it.reason()).to_owned(),
+                delta_skipped: self
+                    .skipped_deltas
+                    .get(url)
+                    .map_or("", |_| DELTA_SKIPPED)
+                    .to_owned(),
             }
         });
         replies.collect()

@@ -233,7 +233,6 @@ write!(f, "the new owner has adopted {records} that the previous owner, {from}, 
                 f,
                 "the switchover to {owner} took {took_us} us, including {passed_on_us} us in which this member relayed {} to the new owner", counted(frames, "frame")
             ),
-            Self::SettlementVoid => f.write_str("the ESP sequence numbers that the previous owner reported for this switchover contradict the replicated SA records, so the new owner ignores them and recovers the SAs as in a failover"),
             Self::CommandRefused(refusal) => write!(f, "the cluster refused a change to its replicated state: {refusal}"),
             Self::SpiDisowned { spi, peer, deleted } => {
                 let gone = if *deleted { "deleted" } else { "unknown" };

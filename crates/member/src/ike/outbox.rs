@@ -18,7 +18,7 @@
 use crate::limits;
 use crate::rate::Rate;
 use crate::sas::session_log;
-use holdfast_cluster::{Mutation, SessionStep, StateChange, UnknownFields, mutated, small};
+use holdfast_cluster::{Mutation, SessionStep, StateChange, mutated, small};
 use holdfast_ike::{Change, Datagram, FairTable, Ready, Source};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
@@ -275,13 +275,9 @@ fn estimated_bytes(change: &StateChange) -> usize {
 fn to_record(change: Change) -> StateChange {
     let spi = |spi: holdfast_ike::IkeSpi| holdfast_cluster::IkeSpi(spi.0);
     match change {
-        Change::PutIkeSa { spi: ike, connection, state } => StateChange::PutIkeSa {
-            spi: spi(ike),
-            connection,
-            state,
-            login_revision: 0,
-            unknown_fields: UnknownFields::NONE,
-        },
+        Change::PutIkeSa { spi: ike, connection, state } => {
+            StateChange::PutIkeSa { spi: spi(ike), connection, state, login_revision: 0 }
+        }
         Change::DeleteIkeSa { spi: ike } => {
             // The record's owner is filled in when the change is proposed.
             StateChange::DeleteIkeSa { spi: spi(ike), expected_owner: None }

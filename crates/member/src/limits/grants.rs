@@ -37,10 +37,6 @@ pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 /// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
-/// The inbound numbers that a site gets in advance during a rolling upgrade. Half of them last for a
-/// commit of 25 ms at 20 million packets a second.
-pub const FAR_HORIZON_PACKETS: u32 = 1 << 20;
-
 /// The time after which an unanswered request for ESP sequence numbers is assumed lost and
 /// repeated.
 pub const GRANT_RETRY_MS: u64 = 100;

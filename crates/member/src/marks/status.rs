@@ -4,15 +4,13 @@ use super::{Marks, Phase};
 use crate::context::Context;
 use crate::limits;
 use holdfast_api::Problem;
-use holdfast_cluster::level;
 use holdfast_marks::Bottleneck;
 use holdfast_packet::Nanos;
 
 impl Marks {
     /// Returns the time for which the owner's inbound packets wait for a majority.
     pub(crate) fn wait_us(&self, cx: &Context) -> Option<u64> {
-        let is_measured = cx.is_owner() && cx.replica.state().membership().uses_marks();
-        is_measured.then(|| if self.is_only_voter() { 0 } else { self.wait_us })
+        cx.is_owner().then(|| if self.is_only_voter() { 0 } else { self.wait_us })
     }
 
     /// Returns the longest recent wait, whenever [`Self::wait_us`] returns the average.
@@ -31,7 +29,7 @@ impl Marks {
             }
             Phase::Idle | Phase::Leading(_) => {}
         }
-        if cx.level() < level::MARKS || cx.replica.leader().is_none() {
+        if cx.replica.leader().is_none() {
             return;
         }
         for member in cx.replica.unregistered_voters() {

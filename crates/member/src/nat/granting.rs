@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use holdfast_api::Problem;
 use holdfast_cluster::limits::{NAT_BLOCK_PORTS, NAT_RANGES_MAX};
-use holdfast_cluster::{Command, NatHolding, PortRange, State, level, small};
+use holdfast_cluster::{Command, NatHolding, PortRange, State, small};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -143,7 +143,7 @@ impl Granting {
 
     pub(super) fn due(&self, cx: &Context) -> Option<Nanos> {
         let is_ready = !self.queue.is_empty() && self.proposed.is_none();
-        (is_ready && cx.level() >= level::NAT).then(|| self.next_entry.max(cx.propose_retry))
+        is_ready.then(|| self.next_entry.max(cx.propose_retry))
     }
 
     /// Looks for unneeded ports among the next few holders.
@@ -315,8 +315,7 @@ fn is_redundant(holder: u64, state: &State, keeper: &NatKeeper) -> bool {
         other != holder && nat.has_ports(other) && (other < holder || keeper.has_mappings(other))
     };
 
-    state.membership().level() >= level::SERVERS
-        && !keeper.has_mappings(holder)
+    !keeper.has_mappings(holder)
         && sessions.site_holders(&session.peer, nat).into_iter().any(is_preferred)
 }
 

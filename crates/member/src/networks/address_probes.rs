@@ -29,7 +29,7 @@ use crate::member::Member;
 use crate::settings::Verdict;
 use crate::succession::Succession;
 use holdfast_api::Problem;
-use holdfast_cluster::{SettingMap, level};
+use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::{addresses as options, nat};
 use holdfast_options::{Declaration, stored};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ndp};
@@ -340,7 +340,6 @@ fn proposed_probes(
     if option(options::MOVED_BY).is_some_and(|it| it.strings() != ["arp"])
         || option(options::CONFLICT_PROBES).is_some_and(|it| it.is_false())
         || cx.config.shard().is_some_and(|it| it > 0)
-        || cx.level() < level::MACHINE
     {
         return None;
     }
@@ -401,12 +400,11 @@ impl Networks {
     }
 
     /// Returns whether this member may use the floating addresses once it is elected.
-    pub(crate) fn may_claim_addresses(&self, cx: &Context, now: Nanos) -> bool {
+    pub(crate) fn may_claim_addresses(&self, now: Nanos) -> bool {
         let AddressProbes { has_seen_service, is_current, configured, bids_since, .. } =
             &self.address_probes;
         let has_bid = bids_since.is_some_and(|it| now.ms_since(it) >= limits::ADDRESS_PROBE_MS);
         *has_seen_service
-            || cx.level() < level::MACHINE && !cx.level_may_rise(now)
             || *is_current && configured.values().all(|it| it.finding == Finding::Unused && has_bid)
     }
 
@@ -488,8 +486,7 @@ impl Networks {
     /// Reports the addresses of this member that other hosts have.
     pub(crate) fn address_problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(Problem)) {
         let probes = &self.address_probes;
-        let is_in_effect =
-            cx.ownership.claim().is_some() && (!cx.is_owner() || cx.level() >= level::MACHINE);
+        let is_in_effect = cx.ownership.claim().is_some();
         // After several answers, the standby of an owner that serves would have seen that service.
         let follows_owner = !cx.is_owner()
             && cx.replica.state().owner().is_some_and(|it| cx.replica.leader() == Some(it.member));

@@ -17,7 +17,6 @@ use crate::context::Context;
 use crate::limits;
 use crate::member::Member;
 use holdfast_api::Problem;
-use holdfast_cluster::level;
 use holdfast_datapath::MachineRoutes;
 use holdfast_ike::{Ike, Vacancy};
 use holdfast_packet::route::NextHop;
@@ -328,8 +327,8 @@ impl Member {
         }
         let mut before = std::mem::take(&mut results.paths);
         let silences = std::mem::take(&mut results.silences);
-        // Below this level, the operator could not turn the tests off.
-        let is_on = traffic.addresses.probes.paths && cx.level() >= level::MACHINE;
+
+        let is_on = traffic.addresses.probes.paths;
         results.missing_router = missing_router(traffic, &tables.machine_routes).filter(|_| is_on);
         if !is_on || !succession.unmoved_addresses(cx).is_empty() {
             return;

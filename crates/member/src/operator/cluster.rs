@@ -148,7 +148,7 @@ impl Operations {
                 self.await_change(now, operator, id, text);
                 Ok(())
             }
-            Err(error @ ProposeError::Level { .. }) => Err(Failure::of(
+            Err(error @ ProposeError::BelowFloor) => Err(Failure::of(
                 FailureCode::FeatureLevel,
                 &error.to_string(),
                 "upgrade and start every member, then try again",

@@ -8,9 +8,7 @@ use crate::member::Member;
 use crate::operator::{Operations, OperatorReply};
 use crate::succession::messages::MemberMessage;
 use holdfast_api::{Done, Failure, FailureCode};
-use holdfast_cluster::{
-    CaHistory, Command, MemberCommand, MemberId, RevocationCommand, Revoked, level,
-};
+use holdfast_cluster::{CaHistory, Command, MemberCommand, MemberId, RevocationCommand, Revoked};
 use holdfast_packet::Nanos;
 
 /// A revocation whose operator waits until this member has applied it.
@@ -32,14 +30,6 @@ impl Operations {
         revocation: Revoked,
         force: bool,
     ) -> Result<(), Failure> {
-        if cx.level() < level::CONTAINMENT {
-            let (needed, level) = (level::CONTAINMENT, cx.level());
-            let message = format!(
-                "revocations need feature level {needed}, and the cluster is at level {level}"
-            );
-            let next_action = "finish the upgrade, or replace the cluster's CA instead";
-            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
-        }
         let leader = cx.replica.leader().filter(|_| !cx.config.is_witness());
         let leader = leader.ok_or_else(|| cx.not_owner())?;
         let previous = revoked_at(cx, &revocation);

@@ -316,8 +316,8 @@ pub(super) fn child_sa(
         local_ts: parameters.selectors.local.iter().map(selector).collect(),
         remote_ts: parameters.selectors.remote.iter().map(selector).collect(),
         outbound_granted_end: child.outbound_high,
-        inbound_floor: child.floor,
-        inbound_horizon: sas.inbound_limit(cx.replica.state(), child),
+        inbound_floor: child.ambiguous_up_to,
+        inbound_horizon: sas.recent_mark(child),
         takeover_ready: readiness.ready && tie.is_none(),
         takeover_reason: tie.map_or_else(
             || readiness.reason.clone(),

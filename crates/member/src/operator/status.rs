@@ -334,6 +334,12 @@ impl Member {
     fn problems(&self, now: Nanos) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |problem| problems.push(problem);
+        for (member, level) in self.cx.replica.too_old_members() {
+            add(Problem::member_too_old(member, level));
+        }
+        if self.cx.replica.is_held_below_floor() {
+            add(Problem::upgrade_held(self.cx.level()));
+        }
         lease_problems(&self.cx, &self.succession, now, &mut add);
         for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {
             add(Problem::port_down(side.name()));

@@ -7,7 +7,7 @@ use crate::operator::Operations;
 use crate::{Delivery, NoticeState, OpenFlows, TargetReport};
 use holdfast_api::{Failure, FailureCode, TargetDrain, TargetSet};
 use holdfast_cluster::limits::DRAINING_TARGETS_MAX;
-use holdfast_cluster::{Command, MemberId, TargetId, level};
+use holdfast_cluster::{Command, MemberId, TargetId};
 use holdfast_packet::{MacAddr, Nanos};
 use std::net::IpAddr;
 
@@ -138,15 +138,6 @@ impl Operations {
     ) -> Result<(), Failure> {
         let (name, in_s) = (&request.name, request.deadline_s);
         let target = changeable_target(cx, name)?;
-        if cx.level() < level::SAFE_OPERATIONS {
-            let message = format!(
-                "a drain deadline needs feature level {}, and the cluster is at feature level {}",
-                level::SAFE_OPERATIONS,
-                cx.level()
-            );
-            let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or drain without --deadline";
-            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
-        }
         let command = Command::DrainUntil { target, unix_s: unix_s.saturating_add(in_s.into()) };
         let text = format!(
             "target {name} is draining; its remaining flows move to other targets in {in_s} s"

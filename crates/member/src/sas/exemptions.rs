@@ -129,7 +129,7 @@ impl Exemptions {
     fn follow_configuration(&mut self, cx: &Context, revision: Option<u64>) {
         let state = cx.replica.state();
         // One or two members do not wait, so an exemption would only cost them rekeys.
-        let waits = cx.replica.configuration().voters.len() > 2 && state.membership().uses_marks();
+        let waits = cx.replica.configuration().voters.len() > 2;
         let revision = revision.filter(|_| waits);
         if std::mem::replace(&mut self.revision, revision) != revision {
             self.is_wanted =

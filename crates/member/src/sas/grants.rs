@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn request_of_an_sa_with_few_numbers_left_does_not_wait_for_a_long_batch() {
-        let step = Step { rate_pps: 100_000, doublings: 0, level: 0 };
+        let step = Step { rate_pps: 100_000, doublings: 0 };
         let urgencies = [500, 1_500, 50_000].map(|left| step.urgency(left));
         assert_eq!(urgencies, [Urgency::Now, Urgency::Soon, Urgency::Later]);
 

@@ -9,7 +9,7 @@ use crate::networks::access::connection_of;
 use crate::sas::dpd::query_inbound_counts;
 use crate::sas::renewals::{Renewals, Subject};
 use crate::scheduler::Walk;
-use holdfast_cluster::{ChildRecord, HorizonKind, IkeSpi};
+use holdfast_cluster::{ChildRecord, IkeSpi};
 use holdfast_ike::{Ike, IkeError, InitiateParams, Outcome, Refusal, TakeoverPolicy};
 use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::{Nanos, udp};
@@ -41,12 +41,10 @@ impl Renewals {
     }
 
     /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA that carries no
-    /// traffic, because its keys may no longer be used or its packets are below a far horizon.
+    /// traffic, because its keys may no longer be used or its peer cannot pass the ambiguous numbers.
     fn replace_if_useless(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, spi: Spi) {
         let useless = cx.replica.state().child(spi).filter(|child| {
-            child.has_retired_keys()
-                || (child.is_cut_off() || child.horizon_kind == HorizonKind::Far)
-                    && self.is_dropping(spi)
+            child.has_retired_keys() || child.has_wide_ambiguous_zone() && self.is_dropping(spi)
         });
         if let Some(ike) = useless.map(|child| child.ike)
             && self.failures(Subject::Child(spi)) > 1

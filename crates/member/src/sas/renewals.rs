@@ -2,7 +2,7 @@
 //!
 //! The new owner rejects packets in an SA's ambiguous zone: the sequence numbers, up to the floor,
 //! that the previous owner may have accepted. A renewal gets the peer out of that zone. Only SAs
-//! that were exempt, whose keys are retired, or that were taken over during an upgrade have one.
+//! that were exempt, whose keys are retired, or that an earlier release took over have one.
 //!
 //! ```text
 //!   InUse{spi} -------> done: the peer has passed the floor
@@ -52,7 +52,7 @@ pub enum Continuity {
     /// The SA was taken over in a failover, and no packet has arrived on it since.
     Silent,
     /// The peer is sending sequence numbers that could be replays after a failover, and must pass
-    /// them without a rekey (policy `strict`).
+    /// them because it refuses a rekey.
     Ambiguous,
     /// The peer is sending sequence numbers that could be replays after a failover, and the SA's
     /// rekey is queued.
@@ -157,16 +157,13 @@ impl Renewals {
             TakeoverPolicy::Reestablish => Subject::Ike(child.ike),
         };
         let window_ms = match child.policy {
-            TakeoverPolicy::Strict => None,
-            TakeoverPolicy::Reestablish if !child.active => Some(limits::REESTABLISH_MS),
-            _ if child.active && child.known_to_peer => Some(limits::ACTIVE_RENEWAL_MS),
-            _ => Some(limits::IDLE_RENEWAL_MS),
+            TakeoverPolicy::Reestablish if !child.active => limits::REESTABLISH_MS,
+            _ if child.active && child.known_to_peer => limits::ACTIVE_RENEWAL_MS,
+            _ => limits::IDLE_RENEWAL_MS,
         };
         self.add(subject, child.policy, child.spi, Continuity::Silent);
-        if let Some(window_ms) = window_ms {
-            let at = self.within(now, window_ms, subject);
-            self.queue.plan(subject, at);
-        }
+        let at = self.within(now, window_ms, subject);
+        self.queue.plan(subject, at);
     }
 
     fn add(&mut self, subject: Subject, policy: TakeoverPolicy, spi: Spi, continuity: Continuity) {
@@ -279,7 +276,7 @@ impl Renewals {
             let is_dropping = plan.is_dropping(&self.children);
             let mut at = self.within(now, (wait_ms, wait_ms.saturating_mul(2)), subject);
             if is_dropping {
-                // A worker reports dropped packets only once, and a far horizon is never passed.
+                // A worker reports dropped packets only once, and a wide zone is never passed.
                 let soon_ms = limits::URGENT_RENEWAL_RETRY_MS << (2 * failures.min(8) - 1);
                 at = at.min(now.plus_ms(soon_ms));
             }
@@ -288,7 +285,7 @@ impl Renewals {
         self.mark(subject, Continuity::Failed);
     }
 
-    /// Stops trying to rekey a Child SA after a failover (the `strict` policy), because its peer
+    /// Stops trying to rekey a Child SA after a failover , because its peer
     /// does not allow this side to rekey it.
     pub(crate) fn leave_to_peer(&mut self, spi: Spi) {
         let subject = Subject::Child(spi);

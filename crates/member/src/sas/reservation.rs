@@ -9,11 +9,9 @@
 
 use crate::context::Context;
 use crate::sas::Sas;
-use crate::sas::horizons::lead;
-use holdfast_cluster::{
-    HorizonKind, IkeSpi, StateChange, level, limits::CHANGES_MAX, numbers, small,
-};
-use holdfast_ike::{Ike, TakeoverPolicy};
+
+use holdfast_cluster::{FirstHorizon, IkeSpi, StateChange, limits::CHANGES_MAX, numbers, small};
+use holdfast_ike::Ike;
 use holdfast_ipsec::{ChildSaParameters, Spi};
 
 /// The number of outbound sequence numbers reserved for a new SA in simulations with small limits.
@@ -32,21 +30,12 @@ impl Sas {
 
 /// Inserts a reservation of ESP sequence numbers after each state change that creates a Child SA, as
 /// far as the Raft log entry has room.
-pub(crate) fn with_reservations(
-    cx: &Context,
-    engine: &Ike,
-    changes: Vec<StateChange>,
-) -> Vec<StateChange> {
-    if cx.level() < level::LARGE_GRANTS {
-        return changes;
-    }
+pub(crate) fn with_reservations(cx: &Context, changes: Vec<StateChange>) -> Vec<StateChange> {
     let mut room = CHANGES_MAX.saturating_sub(changes.len());
     let mut all = Vec::with_capacity(changes.len() + 1);
     for change in changes {
         let reservation = match &change {
-            StateChange::PutChildSa { ike, parameters, .. } if room > 0 => {
-                reservation(cx, engine, *ike, parameters)
-            }
+            StateChange::PutChildSa { parameters, .. } if room > 0 => reservation(cx, parameters),
             _ => None,
         };
         room -= usize::from(reservation.is_some());
@@ -56,35 +45,18 @@ pub(crate) fn with_reservations(
     all
 }
 
-fn reservation(
-    cx: &Context,
-    engine: &Ike,
-    ike: IkeSpi,
-    parameters: &ChildSaParameters,
-) -> Option<StateChange> {
-    let (inbound_spi, state) = (parameters.inbound_spi, cx.replica.state());
-    if state.child(inbound_spi).is_some() {
+fn reservation(cx: &Context, parameters: &ChildSaParameters) -> Option<StateChange> {
+    let inbound_spi = parameters.inbound_spi;
+    if cx.replica.state().child(inbound_spi).is_some() {
         return None;
     }
-    let horizon_kind = if state.membership().uses_marks() || cx.level() < level::HORIZON_KINDS {
-        HorizonKind::Ordinary
-    } else if engine.may_be_client(holdfast_ike::IkeSpi(ike.0), inbound_spi)
-        || cx.config.takeover_policy(&parameters.connection) != TakeoverPolicy::Renew
-    {
-        HorizonKind::Exact
-    } else {
-        HorizonKind::Far
-    };
+
     let life = cx.config.volume_lifetime(&parameters.connection);
-    let inbound = life.reserve(lead(horizon_kind));
-    let outbound = life.reserve(small(numbers::OUTBOUND_RESERVE_PACKETS, SMALL_RESERVE_PACKETS));
-    let volume_lifetime = (cx.level() >= level::TUNNELS).then_some([life.packets, life.bytes]);
     Some(StateChange::ReserveNumbers {
         inbound_spi,
-        horizon_kind,
-        inbound,
-        outbound,
-        volume_lifetime,
+        horizon: FirstHorizon::default(),
+        outbound: life.reserve(small(numbers::OUTBOUND_RESERVE_PACKETS, SMALL_RESERVE_PACKETS)),
+        volume_lifetime: Some([life.packets, life.bytes]),
     })
 }
 

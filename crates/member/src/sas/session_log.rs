@@ -15,7 +15,7 @@ use crate::scheduler::Walk;
 use holdfast_cluster::limits::{SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX};
 use holdfast_cluster::{
     Command, Mutation, Owner, SessionChange, SessionPeer, SessionStep, SessionTraffic,
-    SessionUsage, StateChange, level, mutated,
+    SessionUsage, StateChange, mutated,
 };
 use holdfast_datapath::{SaInfo, WorkerCommand};
 use holdfast_ike::{Ike, IkeSpi, SessionFact};
@@ -71,13 +71,9 @@ fn to_step(fact: SessionFact) -> SessionStep {
 }
 
 /// Gives a peer its site, and a route-based peer its configured networks in place of the any-to-any
-/// selectors. Removes the fields that members of an earlier release would not store.
+/// selectors.
 fn as_logged(mut step: SessionStep, cx: &Context) -> SessionStep {
     let SessionStep::Peer(peer) = &mut step else { return step };
-    if cx.level() < level::CONTAINMENT {
-        (peer.authentication, peer.has_shared_key) = (String::new(), false);
-    }
-
     let Some(traffic) = &cx.config.traffic else { return step };
     let Some(connection) = cx.config.connection(&peer.connection) else { return step };
     if connection.is_route_based() {
@@ -86,7 +82,7 @@ fn as_logged(mut step: SessionStep, cx: &Context) -> SessionStep {
         peer.truncate(SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX);
     }
 
-    let site = if cx.level() < level::SERVERS || mutated(Mutation::PortsBelongToTunnel) {
+    let site = if mutated(Mutation::PortsBelongToTunnel) {
         site_of(connection)
     } else {
         traffic.lookups.sites.of_peer(connection, peer)
@@ -95,15 +91,13 @@ fn as_logged(mut step: SessionStep, cx: &Context) -> SessionStep {
     step
 }
 
-/// Sets the time of the VPN session changes in a Raft log entry, or removes them if the cluster's
-/// feature level has no session log.
-pub(crate) fn prepare(changes: &mut Vec<StateChange>, cx: &Context, unix_s: u64) {
-    changes.retain_mut(|change| {
-        let StateChange::Session(change) = change else { return true };
+/// Sets the time and the site of the VPN session changes in a Raft log entry.
+pub(crate) fn prepare(changes: &mut [StateChange], cx: &Context, unix_s: u64) {
+    for change in changes {
+        let StateChange::Session(change) = change else { continue };
         change.unix_s = unix_s;
         change.step = change.step.take().map(|step| as_logged(step, cx));
-        cx.level() >= level::SESSION_LOG
-    });
+    }
 }
 
 fn session_of(cx: &Context, child: Spi) -> Option<u64> {
@@ -134,8 +128,8 @@ pub(crate) struct SessionCounter {
     next_step: Nanos,
     /// The start of the next or current pass over all Child SAs, and the last SA that it has read.
     pass: (Nanos, Option<Spi>),
-    /// The configuration revision and the feature level when the last pass over all Child SAs began.
-    basis: (u64, u32),
+    /// The configuration revision when the last pass over all Child SAs began.
+    revision: u64,
     /// Whether the pass compares each VPN session with its IKE SA, because a new configuration can
     /// map a peer to other addresses without any IKE exchange.
     compares_peers: bool,
@@ -155,7 +149,7 @@ impl SessionCounter {
     /// Returns when [`Sas::count_sessions`] next has work to do.
     pub(super) fn due(&self, cx: &Context) -> Option<Nanos> {
         let state = cx.replica.state();
-        if cx.level() < level::SESSION_LOG || state.applied() < self.proposed {
+        if state.applied() < self.proposed {
             return None;
         }
         // An end record must wait for the last counts of its Child SAs.
@@ -307,9 +301,8 @@ impl Sas {
     ) {
         let Some(owner) = cx.ownership.owner().filter(|_| self.are_loaded()) else { return };
         let counter = &mut self.sessions;
-        let basis = (revision, cx.level());
-        if counter.basis != basis && counter.pass.1.is_none() {
-            (counter.basis, counter.compares_peers, counter.pass.0) = (basis, true, now);
+        if counter.revision != revision && counter.pass.1.is_none() {
+            (counter.revision, counter.compares_peers, counter.pass.0) = (revision, true, now);
         }
         if counter.due(cx).is_none_or(|due| now < due) || !cx.budget.admit(Walk::Sessions) {
             return;

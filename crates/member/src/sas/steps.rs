@@ -36,16 +36,14 @@ pub(crate) struct Step {
     /// The number of times that the smallest grant of ESP sequence numbers is doubled because the
     /// rate of requests is high; see [`doublings`].
     pub(crate) doublings: u64,
-    /// The cluster's feature level.
-    pub(crate) level: u32,
 }
 
 impl Step {
     /// Returns the number of outbound sequence numbers to request: a second of traffic, so that
     /// even many SAs make few entries.
-    pub(crate) fn outbound(self, esn: bool) -> u64 {
+    pub(crate) fn outbound(self) -> u64 {
         let least = small(OUTBOUND_PACKETS_MIN << self.doublings, SMALL_PACKETS_MIN);
-        let most = small(numbers::outbound_grant_max(esn, self.level), SMALL_PACKETS_MAX);
+        let most = small(numbers::GRANT_PACKETS_MAX, SMALL_PACKETS_MAX);
         self.rate_pps.max(least).min(most)
     }
 
@@ -73,21 +71,19 @@ pub(crate) fn saturating_u32(packets: u64) -> u32 {
 mod tests {
     use super::*;
     use crate::rate::Rate;
-    use holdfast_cluster::level::{ACCESS_RULES, LARGE_GRANTS};
+
     use holdfast_packet::Nanos;
 
-    fn step(rate_pps: u64, level: u32) -> Step {
-        Step { rate_pps, doublings: 0, level }
+    fn step(rate_pps: u64) -> Step {
+        Step { rate_pps, doublings: 0 }
     }
 
     #[test]
-    fn sequence_number_reservations_scale_with_the_packet_rate_within_feature_level_limits() {
-        assert_eq!(step(10, ACCESS_RULES).outbound(false), 1_024);
-        assert_eq!(step(20_000, ACCESS_RULES).outbound(false), 20_000);
-        assert_eq!(step(10_000_000, ACCESS_RULES).outbound(false), 65_536);
-        assert_eq!(step(10_000_000, ACCESS_RULES).outbound(true), 1 << 20);
-        assert_eq!(step(10_000_000, LARGE_GRANTS).outbound(false), 1 << 22);
-        assert_eq!(Step { doublings: 3, ..step(10, LARGE_GRANTS) }.outbound(false), 8_192);
+    fn sequence_number_reservations_scale_with_the_packet_rate_up_to_the_largest_grant() {
+        assert_eq!(step(10).outbound(), 1_024);
+        assert_eq!(step(20_000).outbound(), 20_000);
+        assert_eq!(step(10_000_000).outbound(), 1 << 22);
+        assert_eq!(Step { doublings: 3, ..step(10) }.outbound(), 8_192);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
 use crate::sas::resumption::Resumption;
 use crate::scheduler::Walk;
-use holdfast_cluster::{HorizonKind, IkeSpi};
+use holdfast_cluster::IkeSpi;
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
 use holdfast_ipsec::Spi;
@@ -197,15 +197,14 @@ impl Sas {
         for &spi in loaded {
             let Some(child) = state.child(spi) else { continue };
             let is_ambiguous = self.ambiguous.remove(&spi);
-            // The peer cannot send its way past these numbers.
-            let is_stuck =
-                is_ambiguous && (child.is_cut_off() || child.horizon_kind == HorizonKind::Far);
+
+            let is_stuck = is_ambiguous && child.has_wide_ambiguous_zone();
             let policy = match cx.config.takeover_policy(connection_of(child, state)) {
                 TakeoverPolicy::Reestablish if is_ambiguous || !self.is_planned => {
                     TakeoverPolicy::Reestablish
                 }
                 _ if !is_ambiguous => continue,
-                TakeoverPolicy::Strict if !is_stuck => TakeoverPolicy::Strict,
+
                 _ => TakeoverPolicy::Renew,
             };
             let known_to_peer = child.has_retired_keys() || state.is_known_to_peer(child);
@@ -244,6 +243,6 @@ impl Sas {
 
     /// Forgets the marks of a term that has ended.
     pub(crate) fn end_claim(&mut self) {
-        (self.horizons, self.resumption) = Default::default();
+        self.resumption = None;
     }
 }

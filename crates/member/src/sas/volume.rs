@@ -23,7 +23,7 @@ use crate::event::MemberEvent;
 use crate::member::Member;
 use crate::networks::access::connection_of;
 use crate::sas::Sas;
-use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
+use holdfast_cluster::{ChildRecord, Direction, GrantItem};
 use holdfast_datapath::{Allowance, WorkerCommand};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -234,7 +234,7 @@ impl Sas {
         let life = VolumeLifetime::of(cx, child);
         let carried = self.volumes.usage(child, Direction::Inbound, sequence, bytes);
         // The smallest grant stores the byte count for the next owner.
-        let record = grant_item(cx, spi, Direction::Inbound, life, carried, 1);
+        let record = grant_item(spi, Direction::Inbound, life, carried, 1);
         if let Some(item) = record.filter(|item| item.bytes > child.inbound_bytes) {
             self.grants.want_item(now, item);
         }
@@ -275,15 +275,13 @@ impl Member {
 /// Returns a request to the cluster to reserve `packets` ESP sequence numbers for an SA, unless
 /// that is 0. The request also stores the SA's byte count in its replicated record.
 pub(crate) fn grant_item(
-    cx: &Context,
     spi: Spi,
     direction: Direction,
     life: VolumeLifetime,
     carried: Usage,
     packets: u32,
 ) -> Option<GrantItem> {
-    let replicates_bytes = life.bytes > 0 && cx.level() >= level::BYTE_LIFETIMES;
-    let bytes = if replicates_bytes { carried.bytes } else { 0 };
+    let bytes = if life.bytes > 0 { carried.bytes } else { 0 };
     (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
 }
 

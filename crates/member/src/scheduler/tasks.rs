@@ -122,7 +122,6 @@ pub(super) fn opening(tasks: &mut impl Tasks) {
 
 /// Declares the tasks that react to applied log entries, or propose new ones.
 pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
-    tasks.watch(Always, never, Member::advance_horizons);
     exemptions(tasks);
     tasks.watch(Always, |m| m.marks.due(), Member::advance_marks);
     tasks.watch(Always, |m| m.networks.address_probes_due(), Member::probe_addresses);
@@ -173,7 +172,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         |m, now| m.tables.nat.review_some(&mut m.cx, &m.tables.slots, now),
     );
     tasks.watch(Always, |m| m.nat.due(&m.cx), Member::advance_nat);
-    tasks.walk(Walk::Connections, Granting, |m| m.history.due(&m.cx), Member::record_connections);
+    tasks.walk(Walk::Connections, Granting, |m| Some(m.history.due()), Member::record_connections);
     tasks.watch(Always, never, Member::wake_bgp);
     tasks.walk(Walk::Bgp, SpeaksBgp, Member::bgp_due, Member::advance_bgp);
     tasks.watch(Always, never, Member::release_datagrams);

@@ -13,8 +13,6 @@
 //!   Suspending    workers stop, relay frames, and
 //!       |         deliver what waits at their gates
 //!       |         ============ frames =================>  buffered
-//!   Settling      during a rolling upgrade only: the
-//!       |         marks are written to the log
 //!   Transferring  lease withdrawn, leadership offered ->  takes over as after a crash, and
 //!       |                                                 processes the buffered frames
 //!   Counting      relayed frames are counted; in a pair, <- keeps the only vote
@@ -33,16 +31,16 @@ use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::plural::counted;
-use crate::sas::Sas;
+
 use crate::succession::Succession;
 use crate::succession::messages::{Fitness, MemberMessage};
 use crate::succession::other_members::OtherMembers;
 use holdfast_api::FailureCode;
-use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
-use holdfast_cluster::{Command, MemberId, Owner, SettleItem, Settlement, level};
+
+use holdfast_cluster::{MemberId, Owner};
 use holdfast_datapath::{PortMacs, WorkerCommand};
 use holdfast_packet::{Nanos, Side};
-use holdfast_replica::ProposalId;
+
 use std::collections::{BTreeSet, VecDeque};
 
 /// The phase of a switchover.
@@ -52,7 +50,6 @@ enum Phase {
     Draining,
     Offered,
     Suspending { missing: BTreeSet<u32> },
-    Settling { waiting: VecDeque<Vec<SettleItem>>, last: Option<ProposalId> },
     Transferring,
     Counting { owner: Owner, missing: BTreeSet<u32>, frames: u64 },
 }
@@ -60,11 +57,10 @@ enum Phase {
 /// The reason why a switchover cannot continue. The variant says how the old owner recovers.
 #[derive(Debug)]
 pub(crate) enum Abort {
-    /// The switchover fails before the SAs' final sequence numbers are recorded, so the workers
-    /// resume in the same ownership epoch.
+    /// The switchover fails before all workers have stopped, so they resume in the same ownership epoch.
     Resume(String),
-    /// The switchover fails after the SAs' final sequence numbers may have been recorded, so this
-    /// member takes ownership again in a new Raft term.
+    /// The switchover fails after the workers have stopped, so this member takes ownership again in
+    /// a new Raft term.
     Reclaim(String),
     /// The switchover fails without any recovery: the workers and the Raft leadership stay as they
     /// are.
@@ -103,13 +99,13 @@ pub(super) struct Acceptance {
 
 impl Handover {
     /// Returns whether the workers have been stopped for the switchover.
-    pub(crate) fn is_settling(&self) -> bool {
+    pub(crate) fn is_suspending(&self) -> bool {
         !matches!(self.phase, Phase::Promoting | Phase::Draining | Phase::Offered)
     }
 
     /// Returns whether all workers have stopped, so that the SAs' sequence numbers are final.
     pub(crate) fn has_final_numbers(&self) -> bool {
-        self.is_settling() && !matches!(self.phase, Phase::Suspending { .. })
+        self.is_suspending() && !matches!(self.phase, Phase::Suspending { .. })
     }
 
     fn enter(&mut self, phase: Phase, until: Nanos) {
@@ -178,6 +174,8 @@ impl Succession {
             Some(format!("it does not yet recognise member {from} as the leader"))
         } else if cx.ownership.claim().is_some() {
             Some("it is already becoming the owner".to_owned())
+        } else if cx.replica.is_below_floor() {
+            Some("its release does not serve at the cluster's feature level".to_owned())
         } else {
             (!fitness.is_able()).then(|| fitness.to_string())
         };
@@ -246,7 +244,7 @@ impl Succession {
     pub(crate) fn on_stopped(
         &mut self,
         cx: &mut Context,
-        sas: &Sas,
+
         now: Nanos,
         worker: u32,
         number: u64,
@@ -257,79 +255,21 @@ impl Succession {
             return Ok(());
         };
         missing.remove(&worker);
-        if missing.is_empty() {
-            if cx.replica.state().membership().uses_marks() {
-                return self.transfer(cx, now);
-            }
-            self.settle_numbers(cx, now, &sas.final_numbers(cx.replica.state()));
-        }
-        Ok(())
-    }
-
-    fn settle_numbers(&mut self, cx: &mut Context, now: Nanos, items: &[SettleItem]) {
-        let mut waiting: VecDeque<_> = items.chunks(SETTLE_ITEMS_MAX).map(<[_]>::to_vec).collect();
-        if waiting.is_empty() {
-            waiting.push_back(Vec::new());
-        }
-        let until = now.plus_ms(election_wait_ms(cx));
-        if let Some(handover) = &mut self.handover {
-            handover.enter(Phase::Settling { waiting, last: None }, until);
-        }
-        cx.propose_retry = Nanos::ZERO;
-        self.propose_settlement(cx, now);
-    }
-
-    fn propose_settlement(&mut self, cx: &mut Context, now: Nanos) {
-        let Some(owner) = cx.ownership.owner() else { return };
-        if now < cx.propose_retry {
-            return;
-        }
-        let Some(Handover { phase: Phase::Settling { waiting, last: proposed }, .. }) =
-            &mut self.handover
-        else {
-            return;
-        };
-        while let Some(items) = waiting.front() {
-            let last = waiting.len() == 1;
-            let command = Command::Settle { owner, items: items.clone(), last };
-            match cx.replica.propose(now, &command) {
-                Ok(id) if last => *proposed = Some(id),
-                Ok(_) => {}
-                Err(_) => {
-                    cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
-                    return;
-                }
-            }
-            waiting.pop_front();
-        }
-    }
-
-    /// Transfers the Raft leadership to the successor in a switchover once the log entries with the
-    /// SAs' final sequence numbers are applied, so that any later owner knows those numbers.
-    pub(crate) fn on_settled(
-        &mut self,
-        cx: &mut Context,
-        now: Nanos,
-        settlement: Settlement,
-    ) -> Result<(), Abort> {
-        if settlement != Settlement::Complete {
-            cx.out.event(MemberEvent::SettlementVoid);
-        }
-        if self.is_settling() { self.transfer(cx, now) } else { Ok(()) }
+        if missing.is_empty() { self.transfer(cx, now) } else { Ok(()) }
     }
 
     fn transfer(&mut self, cx: &mut Context, now: Nanos) -> Result<(), Abort> {
         let until = now.plus_ms(election_wait_ms(cx));
         let Some(handover) = &mut self.handover else { return Ok(()) };
-        let settling = handover.is_settling();
+        let has_stopped = handover.is_suspending();
         handover.enter(Phase::Transferring, until);
         let to = handover.to;
         match cx.replica.transfer_to(now, to) {
             // Frames that arrive here after the successor has taken over are relayed to it, even by
             // workers that were not ordered to stop.
             Ok(()) => self.relaying_since = self.relaying_since.or(Some(now)),
-            // The sequence numbers are settled, so this ownership must not continue.
-            Err(error) if settling => return Err(Abort::Reclaim(error.to_string())),
+            // Stopped workers resume only with a new ownership.
+            Err(error) if has_stopped => return Err(Abort::Reclaim(error.to_string())),
             Err(error) => return Err(Abort::Fail(error.to_string())),
         }
         Ok(())
@@ -356,11 +296,6 @@ impl Succession {
             Phase::Suspending { missing, .. } => {
                 let text = format!("these workers of the owner did not stop in time: {missing:?}");
                 return Err(Abort::Resume(text));
-            }
-            Phase::Settling { .. } => {
-                let why = "the owner's last ESP sequence numbers were not replicated to the \
-                           standbys in time";
-                return Err(Abort::Reclaim(why.to_owned()));
             }
             Phase::Transferring if cx.replica.is_leader() => {
                 let why = "the chosen standby was not elected leader in time";
@@ -397,7 +332,7 @@ impl Succession {
             }
             // The next owner resumes at or beyond the sequence numbers at which the workers
             // stopped.
-            Phase::Suspending { .. } | Phase::Settling { .. } => {
+            Phase::Suspending { .. } => {
                 handover.enter(Phase::Transferring, now.plus_ms(limits::HANDOVER_TIMEOUT_MS));
             }
             Phase::Transferring | Phase::Counting { .. } => {}
@@ -507,12 +442,9 @@ impl Succession {
 }
 
 impl Member {
-    /// Returns when a switchover's phase times out, or its last log entries are proposed again.
+    /// Returns when a switchover's phase times out.
     pub(crate) fn handover_due(&self) -> Option<Nanos> {
-        let Handover { phase, until, .. } = self.succession.handover.as_ref()?;
-        let proposes = matches!(phase, Phase::Settling { last: None, .. })
-            && self.cx.is_active_owner(self.now());
-        Some(if proposes { self.cx.propose_retry.min(*until) } else { *until })
+        self.succession.handover.as_ref().map(|handover| handover.until)
     }
 
     /// Starts a switchover of the active role to member `to`. `operator` is the ID of the
@@ -549,14 +481,13 @@ impl Member {
             return;
         }
         handover.enter(Phase::Draining, now.plus_ms(limits::HANDOVER_DRAIN_MS));
-        // Skip straight to the transfer if settling is impossible: a stalled worker does not stop
+        // Skip straight to the transfer if relaying is impossible: a stalled worker does not stop
         // on demand, entries that cannot be stored are not applied here, and without a lease there
         // is nothing to relay.
         let stalled = self.succession.health.stalled().next().is_some()
             || self.succession.health.storage_failed();
-        let unreadable = !all_can_read_a_settlement(&self.cx);
+
         if stalled
-            || unreadable
             || !self.cx.is_active_owner(now)
             || self.succession.others.port_macs(to).is_none()
         {
@@ -585,9 +516,7 @@ impl Member {
             {
                 self.succession.offer(&mut self.cx, now);
             }
-            Some(Phase::Settling { last: None, .. }) => {
-                self.succession.propose_settlement(&mut self.cx, now)
-            }
+
             Some(Phase::Offered) => {
                 let step = self.succession.check_successor_is_member(&self.cx);
                 self.abort_handover_on(now, step);
@@ -647,12 +576,4 @@ fn relay_destination(cx: &Context, others: &OtherMembers, to: MemberId) -> Optio
 fn election_wait_ms(cx: &Context) -> u64 {
     let timing = cx.config.timing;
     timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)
-}
-
-/// Returns whether no member is known to run a release that cannot read the log entries with a
-/// switchover's final sequence numbers.
-fn all_can_read_a_settlement(cx: &Context) -> bool {
-    let members = cx.replica.configuration().members();
-    let levels = members.into_iter().filter_map(|id| cx.replica.advertised_version(id));
-    levels.into_iter().all(|(_, supported)| supported >= level::SETTLEMENT)
 }

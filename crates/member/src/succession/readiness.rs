@@ -209,9 +209,7 @@ impl Readiness<'_> {
         if let Some(obstacle) = succession.log_obstacle(cx, now, voter) {
             return Some(format!("member {voter} is {obstacle}"));
         }
-        if cx.replica.state().membership().uses_marks()
-            && cx.replica.unregistered_voters().any(|id| id == voter)
-        {
+        if cx.replica.unregistered_voters().any(|id| id == voter) {
             return Some(format!("member {voter} is not registered yet"));
         }
         let faults = succession.faults_of(cx, now, voter);

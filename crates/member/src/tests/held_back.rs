@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::networks::tables::TablesKeeper;
-use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
+use holdfast_cluster::{ChildRecord, Command, State, StateChange};
 use holdfast_ike::testing::{ClientConfig, Pair};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::FlowKey;
@@ -140,7 +140,6 @@ fn packet_on_the_loser_of_a_collision_draws_no_replies_after_ike_has_forgotten_t
         connection: fixture.child.parameters.connection.as_str().into(),
         state: record,
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     });
     fixture.add(loser.get(), Some(winner));
 

@@ -6,7 +6,6 @@ use crate::testing::{disk_after, new_sas};
 use holdfast_api::{ChangeSas, SaChange};
 use holdfast_cluster::{
     ChangeMetadata, Command, Setting, SettingEdit, SettingsCommand, State, StateChange,
-    UnknownFields,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::WorkerEvent;
@@ -48,7 +47,6 @@ fn disk(pair: &Pair) -> Recovered {
             connection: "road".into(),
             state: state.clone(),
             login_revision: 0,
-            unknown_fields: UnknownFields::NONE,
         });
     }
 
@@ -57,7 +55,7 @@ fn disk(pair: &Pair) -> Recovered {
             ike: holdfast_cluster::IkeSpi(ike.0),
             parameters: Box::new(parameters.clone()),
             replaces: None,
-            unknown_fields: UnknownFields::NONE,
+            encrypted_keys: None,
         });
     }
     disk_after(&changes)

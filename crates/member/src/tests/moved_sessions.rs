@@ -3,7 +3,7 @@
 use super::*;
 use crate::Connection;
 use crate::testing::FIRST_SPI;
-use holdfast_cluster::{Command, IkeSpi, State, StateChange, UnknownFields};
+use holdfast_cluster::{Command, IkeSpi, State, StateChange};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::SaRef;
 use holdfast_ipsec::Selectors;
@@ -41,7 +41,6 @@ fn move_to(member: &mut Member, state: &mut State, spi: IkeSpi, connection: &str
         connection: connection.into(),
         state: SecretBytes::new(b"unreadable".to_vec()),
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     };
     let command = Command::Ike { owner: state.owner().unwrap(), changes: vec![change] };
     state.apply(state.applied() + 1, &command);

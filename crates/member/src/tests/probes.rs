@@ -42,8 +42,8 @@ struct Lan {
 }
 
 impl Lan {
-    fn new(level_max: u32, edit: impl FnOnce(&mut Traffic)) -> Self {
-        let (mut config, now) = (MemberConfig { level_max, ..config() }, Nanos::from_secs(1));
+    fn new(edit: impl FnOnce(&mut Traffic)) -> Self {
+        let (mut config, now) = (config(), Nanos::from_secs(1));
         let traffic = config.traffic.as_mut().unwrap();
         let ranges = vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 9].into())];
         let pool = AddressPool {
@@ -192,7 +192,7 @@ fn new_member_waits_for_an_ipv4_or_ipv6_address_that_another_host_has() {
     let common: Ipv6Addr = "2001:db8::100".parse().unwrap();
     let prefix = Prefix { address: common.into(), length: 64 };
     for address in [IpAddr::V4(COMMON), common.into(), [192, 0, 2, 100].into()] {
-        let mut lan = Lan::new(level::LEVEL, |it| {
+        let mut lan = Lan::new(|it| {
             it.addresses.outside_v6 = Some(OutsideV6 { common, prefix, gateway: None })
         });
         lan.neighbours.push(address);
@@ -209,7 +209,7 @@ fn answer_from_a_switchs_cache_is_a_conflict_only_once_the_host_confirms_it() {
     let common: Ipv6Addr = "2001:db8::100".parse().unwrap();
     let prefix = Prefix { address: common.into(), length: 64 };
     for address in [IpAddr::V4(COMMON), common.into()] {
-        let mut lan = Lan::new(level::LEVEL, |it| {
+        let mut lan = Lan::new(|it| {
             it.addresses.outside_v6 = Some(OutsideV6 { common, prefix, gateway: None });
             it.addresses.probes.paths = false;
         });
@@ -228,16 +228,8 @@ fn answer_from_a_switchs_cache_is_a_conflict_only_once_the_host_confirms_it() {
 }
 
 #[test]
-fn probes_have_no_effect_at_a_feature_level_that_cannot_turn_them_off() {
-    let mut lan = Lan::new(level::MACHINE - 1, |_| ());
-    lan.neighbours.push(COMMON.into());
-    assert_eq!(lan.run(3), [""; 0]);
-    assert!(lan.member.is_active_owner(lan.now) && lan.contacts.is_empty());
-}
-
-#[test]
 fn another_hosts_claim_to_the_members_own_address_is_a_problem() {
-    let mut lan = Lan::new(level::LEVEL, |_| ());
+    let mut lan = Lan::new(|_| ());
     lan.receive(Side::Inside, &arp::Repr::announcement(HOST, OWN).frame(MacAddr::BROADCAST));
     assert_eq!(lan.run(2), ["member_address_conflict 192.0.2.10"]);
 }
@@ -245,7 +237,7 @@ fn another_hosts_claim_to_the_members_own_address_is_a_problem() {
 #[test]
 fn paths_are_tested_from_the_users_address_and_reach_no_other_host() {
     for (nat, source) in [(SourceNat::Off, [10, 9, 0, 1]), (SourceNat::Any, [192, 0, 2, 100])] {
-        let mut lan = Lan::new(level::LEVEL, |it| it.ike.connections[0].source_nat = nat);
+        let mut lan = Lan::new(|it| it.ike.connections[0].source_nat = nat);
         let source = Ipv4Addr::from(source);
         assert_eq!(lan.run(3), [""; 0]);
         assert_eq!(
@@ -264,12 +256,11 @@ fn paths_are_tested_from_the_users_address_and_reach_no_other_host() {
 
 #[test]
 fn full_tunnel_without_a_router_that_answers_arp_is_a_problem() {
-    let mut lan = Lan::new(level::LEVEL, |_| ());
+    let mut lan = Lan::new(|_| ());
     lan.neighbours.clear();
     assert_eq!(lan.run(6), ["router_unresolved 192.0.2.1"]);
-    let mut lan = Lan::new(level::LEVEL, |it| {
-        (it.addresses.inside_gateway, it.own.is_shared) = (None, [true; 2])
-    });
+    let mut lan =
+        Lan::new(|it| (it.addresses.inside_gateway, it.own.is_shared) = (None, [true; 2]));
     assert_eq!(lan.run(2), ["router_missing 203.0.113.53"]);
 }
 
@@ -279,7 +270,7 @@ fn of_two_gateways_that_start_together_exactly_one_takes_the_address() {
     for head_start_ms in [0, 10, 90, 150, 290, 400] {
         for early in 0..2 {
             let mut both = [1, 2].map(|number| {
-                Lan::new(level::LEVEL, |it| {
+                Lan::new(|it| {
                     it.port_macs.outside.0[1] = number;
                     it.port_macs.inside.0[1] = number;
                 })
@@ -325,7 +316,7 @@ fn ipv6_paths_are_tested_from_the_pool_unless_the_gateway_rejects_ipv6() {
     let [user, server, host, inside] = ["fd09::1", "2001:db8::53", "2001:db8::80", "fd00::100"]
         .map(|it| it.parse::<Ipv6Addr>().unwrap());
     for forwards in [true, false] {
-        let mut lan = Lan::new(level::LEVEL, |it| {
+        let mut lan = Lan::new(|it| {
             edit_pool(it, |pool| {
                 pool.ranges.push(AddressRange::V6(user, user));
                 pool.dns.push(server.into());
@@ -355,7 +346,7 @@ fn ipv6_paths_are_tested_from_the_pool_unless_the_gateway_rejects_ipv6() {
 
 #[test]
 fn dns_server_on_the_gateway_is_tested_from_the_untranslated_pool() {
-    let mut lan = Lan::new(level::LEVEL, |it| {
+    let mut lan = Lan::new(|it| {
         edit_pool(it, |pool| pool.dns = vec![OWN.into()]);
         it.own.is_shared = [true; 2];
     });
@@ -372,7 +363,7 @@ fn dns_server_on_the_gateway_is_tested_from_the_untranslated_pool() {
 
 /// Returns a gateway that translates its users to its own address, as after `holdfast init`.
 fn default_gateway(dns: &[IpAddr], hosts: &[IpAddr]) -> Lan {
-    Lan::new(level::LEVEL, |it| {
+    Lan::new(|it| {
         edit_pool(it, |pool| pool.dns = dns.to_vec());
         it.addresses.nat.addresses = vec![OWN];
         it.addresses.nat.host_ports = 10_000..=29_999;
@@ -382,7 +373,7 @@ fn default_gateway(dns: &[IpAddr], hosts: &[IpAddr]) -> Lan {
 
 #[test]
 fn stateless_firewall_is_a_problem_until_it_passes_both_ends_of_the_nat_ports() {
-    let floating = Lan::new(level::LEVEL, |it| edit_pool(it, |_| ()));
+    let floating = Lan::new(|it| edit_pool(it, |_| ()));
     for (mut lan, address, [first, last]) in [
         (default_gateway(&[DNS.into()], &[]), "192.0.2.10", [10_000, 29_999]),
         (default_gateway(&[], &[DNS.into()]), "192.0.2.10", [10_000, 29_999]),

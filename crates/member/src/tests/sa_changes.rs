@@ -3,9 +3,7 @@
 use super::*;
 use crate::{OperatorReply, OperatorRequest};
 use holdfast_api::{ChangeSas, ChangedSas, ResponseKind, SaChange};
-use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, Owner, State, StateChange, UnknownFields,
-};
+use holdfast_cluster::{Command, Epoch, IkeSpi, Incarnation, Owner, State, StateChange};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::testing::{ClientConfig, Pair};
 use holdfast_ike::{Connection, Identity, IkeConfig};

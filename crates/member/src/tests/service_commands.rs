@@ -55,7 +55,7 @@ impl Owner {
     }
 
     fn with_targets(services: Vec<ServiceConfig>, edit: fn(&mut TargetConfig)) -> Self {
-        let mut config = MemberConfig { level_max: level::LEVEL, ..config() };
+        let mut config = config();
         let traffic = config.traffic.as_mut().unwrap();
         traffic.services = services;
         traffic.targets.extend((1..=4).map(|id| TargetConfig {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::routing::rules::site_of;
 use crate::{Connection, SourceNat};
-use holdfast_cluster::{Command, Effect, IkeSpi, State, StateChange, UnknownFields};
+use holdfast_cluster::{Command, Effect, IkeSpi, State, StateChange};
 use holdfast_datapath::{SaTunnel, WorkerCommand};
 use holdfast_ipsec::{Selectors, Spi};
 use holdfast_replica::{HardState, Recovered, SnapshotImage};
@@ -45,7 +45,6 @@ fn put_ike(ike: u64, connection: &str) -> StateChange {
         connection: connection.into(),
         state: b"unreadable"[..].into(),
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     }
 }
 
@@ -54,7 +53,7 @@ fn put_child(ike: u64, parameters: ChildSaParameters) -> StateChange {
         ike: IkeSpi(ike),
         parameters: Box::new(parameters),
         replaces: None,
-        unknown_fields: UnknownFields::NONE,
+        encrypted_keys: None,
     }
 }
 

@@ -52,7 +52,7 @@ impl Shell {
         file_settings.extend(
             entries("user", users, "x").iter().map(|(name, it)| (name.clone(), it.clone())),
         );
-        let config = MemberConfig { level_max: level::LEVEL, file_settings, ..config() };
+        let config = MemberConfig { file_settings, ..config() };
         let now = Nanos::from_secs(1);
         let member = Member::new(config, Default::default(), [3; 32], now).unwrap();
         let mut shell = Self { member, now, replies: Vec::new(), longest_turn: 0 };

@@ -409,9 +409,7 @@ section! {
     /// With `"reestablish"`, a new owner negotiates a new IKE SA after a crash. With the other
     /// values, it continues the SAs without a rekey, and `"sync"` also answers a peer's RFC 6311
     /// requests from its next login on.
-    /// Until an [upgrade is final](upgrade.md#failovers-until-the-upgrade-is-final), a
-    /// crash can cost a rekey, or with `"strict"` a wait until the peer's sequence numbers have
-    /// passed all that the failed owner may have accepted.
+    /// `"strict"` is the same as `"rekey"`.
     POLICY => name: "policy", aliases: &[FormerValue("renew", "rekey")],
         kind: Keyword(&["rekey", "sync", "strict", "reestablish"]), values: "",
         default: Word("rekey"), level: Original, content: Public, access: Neutral,

@@ -53,7 +53,7 @@ section! {
     /// Keeps the cluster's feature level from rising above this value, so that a rolling upgrade
     /// can still be rolled back. Setting it on one member is enough.
     FEATURE_LEVEL_MAX => name: "feature_level_max", aliases: &[Formerly("level_max")],
-        kind: Integer(1, 65_535), values: "", default: Derived("no limit"), level: Original,
+        kind: Integer(35, 65_535), values: "", default: Derived("no limit"), level: Original,
         content: Public, access: Neutral, omission: Harmless, change: Restart;
 
     /// With `"by itself"`, an upgrade becomes final once every member runs the new release. With

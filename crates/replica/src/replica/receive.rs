@@ -43,6 +43,7 @@ impl Replica {
             self.peers.learn(from, info);
             self.announce_others();
         }
+        self.check_release(from)?;
         if self.must_ignore(now, &envelope.message) || self.defends_history(now, &envelope) {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use super::network::{Node, Running, WAL_KEY};
 use super::{Disk, Network};
 use crate::wal::{WalKey, WalWriter, recover};
-use crate::{Config, Replica, force_quorum};
+use crate::{Checkpoint, Config, HardState, Recovered, Replica, SnapshotImage, force_quorum};
 use holdfast_cluster::{Incarnation, MemberId, MemberRecord, RecipientKey, SessionPolicy};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -57,13 +57,33 @@ impl Network {
     /// Runs the operator's force-quorum override on a stopped member.
     pub fn force_quorum(&mut self, id: MemberId) {
         let config = self.config_of(id);
+        self.rewrite_disk(id, |stored| {
+            force_quorum(&config, stored, SessionPolicy::Delete).expect("a readable log")
+        });
+    }
+
+    /// Stops a member, and leaves its state as a release from before the marks would have.
+    pub fn stop_with_horizons(&mut self, id: MemberId) {
+        let replica = self.replica(id).expect("a running member");
+        let (mut state, term) = (replica.state().clone(), replica.term());
+        state.rewind_to_horizons();
+        self.crash(id);
+
+        let index = state.applied();
+        self.rewrite_disk(id, |stored| Checkpoint {
+            snapshot: SnapshotImage { index, term, data: state.snapshot().into() },
+            hard_state: HardState { commit: index, ..stored.hard_state },
+            entries: Vec::new(),
+        });
+    }
+
+    fn rewrite_disk(&mut self, id: MemberId, rewrite: impl FnOnce(&Recovered) -> Checkpoint) {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         let key = || WalKey::new(&WAL_KEY);
         let mut recovery = recover(&key(), &node.disk.files()).expect("the log is intact");
         recovery.recovered.recipient_key = Some(recipient_key(id));
-        let checkpoint = force_quorum(&config, &recovery.recovered, SessionPolicy::Delete)
-            .expect("a readable log");
+        let checkpoint = rewrite(&recovery.recovered);
         let (mut writer, ops) = WalWriter::start(key(), [7; 32], &recovery).expect("a segment");
         ops.into_iter().for_each(|op| node.disk.perform(op));
         let batch = crate::WriteBatch {

@@ -404,6 +404,7 @@ impl Network {
                         error,
                         MessageError::Retired(_)
                             | MessageError::OtherCluster(_)
+                            | MessageError::TooOld { .. }
                             | MessageError::Halted
                     )
                 {

@@ -5,7 +5,7 @@ use super::{drain, others, settled};
 use crate::origin::Origin;
 use crate::testing::{Conditions, ConnectionConditions, Disk, Network};
 use crate::{Compaction, Continuity, Lane, Replica};
-use holdfast_cluster::{MemberId, TargetId, level};
+use holdfast_cluster::{MemberId, TargetId};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, Storage};
 
@@ -159,11 +159,11 @@ fn conflict_that_first_shows_in_a_snapshot_replaces_the_history() {
     }
 }
 
-/// Creates a cluster at `level_max`, and empties the disks of both followers. Returns the isolated
+/// Creates a cluster , and empties the disks of both followers. Returns the isolated
 /// former owner, the leader that the others have just elected, and its follower.
-fn emptied(seed: u64, level_max: u32) -> (Network, [MemberId; 3]) {
+fn emptied(seed: u64) -> (Network, [MemberId; 3]) {
     let compaction = Compaction { entries: 20, retained_entries: 2, ..Compaction::default() };
-    let conditions = Conditions { compaction, level_max, ..Conditions::default() };
+    let conditions = Conditions { compaction, ..Conditions::default() };
     let (mut network, former) = settled(seed, conditions);
     network.propose(former, &drain(1)).unwrap();
     network.run_for_ms(20);
@@ -172,7 +172,7 @@ fn emptied(seed: u64, level_max: u32) -> (Network, [MemberId; 3]) {
     network.isolate(former);
     emptied.iter().for_each(|id| network.crash(*id));
     network.run_for_ms(200);
-    network.conditions_mut().level_max = level::LEVEL;
+
     for id in &emptied {
         network.restore_disk(*id, Disk::default());
         network.start(*id);
@@ -189,8 +189,7 @@ fn member_halts_and_keeps_its_data_if_empty_members_have_created_a_new_cluster()
     // The new cluster has committed nothing, is not recorded yet, is recorded, or has a snapshot
     // beyond the end of the old log.
     for (seed, commits) in (0..).zip([0, 1, 8, 80].repeat(6)) {
-        let level_max = if seed < 12 { level::LEVEL } else { level::HEALING - 1 };
-        let (mut network, [former, leader, follower]) = emptied(seed, level_max);
+        let (mut network, [former, leader, follower]) = emptied(seed);
         for index in 1..=commits {
             network.propose(leader, &drain(100 + index)).unwrap();
             network.run_until("a commit", 2_000, |it| replica(it, leader).status().commit >= index);
@@ -215,7 +214,7 @@ fn member_halts_and_keeps_its_data_if_empty_members_have_created_a_new_cluster()
 
 #[test]
 fn leader_of_an_earlier_cluster_neither_stops_nor_overwrites_a_member_of_the_later_one() {
-    let (mut network, [former, leader, follower]) = emptied(1, level::LEVEL);
+    let (mut network, [former, leader, follower]) = emptied(1);
     network.run_for_ms(200);
     network.crash(leader);
     network.run_for_ms(200);
@@ -228,22 +227,6 @@ fn leader_of_an_earlier_cluster_neither_stops_nor_overwrites_a_member_of_the_lat
     network.run_for_ms(5);
 
     assert_eq!(replica(&network, follower).leader(), None);
-}
-
-#[test]
-fn snapshot_from_an_earlier_release_does_not_replace_a_cluster_that_it_cannot_have_run() {
-    for (level_max, halts) in [(level::HEALING, true), (level::HEALING - 1, false)] {
-        let (mut network, owner) = settled(1, Conditions { level_max, ..Conditions::default() });
-        let follower = others(&network, owner)[0];
-        let replica = network.replica_mut(follower).unwrap();
-
-        let mut snapshot = Message { term: replica.term() + 1, ..Message::default() };
-        snapshot.set_msg_type(MessageType::MsgSnapshot);
-        snapshot.mut_snapshot().mut_metadata().index = 1_000;
-        replica.handle_divergence(&mut snapshot, Origin::Unknown);
-
-        assert_eq!(replica.is_halted(), halts);
-    }
 }
 
 #[test]

@@ -20,7 +20,6 @@ use crate::wal::{NamedBytes, WalKey, recover};
 use crate::{Config, Output, Replica, Timing};
 use holdfast_cluster::{
     Configuration, Hold, HoldKind, IkeSpi, Incarnation, MemberId, SettingMap, State, TargetId,
-    level,
 };
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Composition, IntegrityAlgorithm};
 use holdfast_ipsec::{
@@ -119,12 +118,12 @@ fn assert_common_content(state: &State) {
     let busy = state.child(spi(0x1000)).unwrap();
     assert_eq!(*busy.parameters, tunnel(0x1000, AeadAlgorithm::Aes256Gcm16));
     assert_eq!((busy.ike, busy.outbound_start, busy.outbound_high), (IkeSpi(0xa), 5_000, 14_097));
-    assert_eq!((busy.floor, busy.horizon), (0, 1_128));
-    assert_eq!(busy.edge, ReplaySnapshot { right_edge: 900, unseen: vec![(880, 882)] });
+    assert_eq!((busy.ambiguous_up_to, busy.inbound_high), (0, 1_128));
+    assert_eq!(busy.inherited_window, ReplaySnapshot { right_edge: 900, unseen: vec![(880, 882)] });
     assert_eq!((busy.inbound_bytes, busy.outbound_bytes), (50_000, 700_000));
     let idle = state.child(spi(0x2000)).unwrap();
     assert_eq!(*idle.parameters, transport_over_ipv6());
-    assert_eq!((idle.outbound_start, idle.outbound_high, idle.horizon), (1, 4_097, 128));
+    assert_eq!((idle.outbound_start, idle.outbound_high, idle.inbound_high), (1, 4_097, 128));
     assert!(state.child(spi(0x3000)).is_none(), "this Child SA was deleted");
 }
 
@@ -204,7 +203,7 @@ fn data_directories_of_feature_levels_7_to_12_are_read_in_full() {
 /// Checks the SAs that an older release's log holds from before a failover. If the feature level
 /// `level` supports it, the failover must have marked their keys as no longer usable.
 fn assert_takeover_at(level: u32, state: &State) {
-    let retired = level >= level::CONTINUITY;
+    let retired = level >= 8;
     assert_eq!(state.owner().unwrap().member, TWO, "level {level}");
     let process = state.membership().process(THREE).map(|it| it.process);
     assert_eq!(process, retired.then_some(1), "level {level}");
@@ -214,7 +213,7 @@ fn assert_takeover_at(level: u32, state: &State) {
     assert_eq!(*child.parameters, tunnel(0x1000, AeadAlgorithm::Aes256Gcm16), "level {level}");
     assert_eq!((ike.may_be_stale, child.has_retired_keys()), (retired, retired), "level {level}");
     if !retired {
-        assert_eq!((child.outbound_start, child.floor), (14_097, 1_128), "level {level}");
+        assert_eq!((child.outbound_start, child.ambiguous_up_to), (14_097, 1_128), "level {level}");
     }
 }
 
@@ -224,7 +223,7 @@ fn assert_redirected_sa_at(level: u32, state: &State) {
     let ike = state.ike_sa(IkeSpi(0xb)).unwrap();
     let expected = (&b"IKE SA b"[..], false);
     assert_eq!((ike.state.as_bytes(), ike.may_be_stale), expected, "level {level}");
-    let cipher = if level >= level::CLIENTS { CBC_WITH_SHA1 } else { AeadAlgorithm::Aes256Gcm16 };
+    let cipher = if level >= 11 { CBC_WITH_SHA1 } else { AeadAlgorithm::Aes256Gcm16 };
     let expected = ChildSaParameters {
         remote: [203, 0, 113, 9].into(),
         encapsulation: Encapsulation::Udp { local_port: 4500, remote_port: 61_001 },
@@ -232,7 +231,7 @@ fn assert_redirected_sa_at(level: u32, state: &State) {
     };
     let child = state.child(spi(0x2000)).unwrap();
     assert_eq!((&*child.parameters, child.ike), (&expected, IkeSpi(0xb)), "level {level}");
-    assert_eq!((child.outbound_high, child.horizon), (14_097, 1_128), "level {level}");
+    assert_eq!((child.outbound_high, child.inbound_high), (14_097, 1_128), "level {level}");
     assert_eq!((child.inbound_bytes, child.outbound_bytes), (50_000, 700_000), "level {level}");
 }
 
@@ -242,13 +241,13 @@ fn assert_redirected_sa_at(level: u32, state: &State) {
 fn assert_settings_at(level: u32, state: &State) {
     let settings = state.settings();
     let all = [
-        (level::SETTINGS, r#"connection.branch 1 name = "branch""#),
-        (level::ADDRESS_POOLS, r#"pool.phones 2 name = "phones""#),
-        (level::RADIUS_ACCOUNTING, r#"radius.directory 3 name = "directory""#),
+        (9, r#"connection.branch 1 name = "branch""#),
+        (10, r#"pool.phones 2 name = "phones""#),
+        (12, r#"radius.directory 3 name = "directory""#),
     ];
     let active = Vec::from_iter(all.iter().filter(|it| it.0 <= level).map(|it| it.1));
     assert_eq!(lines(settings.active()), active, "level {level}");
-    if level < level::SETTINGS {
+    if level < 9 {
         assert_eq!((settings.generation(), settings.proposal()), (0, None), "level {level}");
         return;
     }

@@ -8,7 +8,7 @@ use crate::wal::WalKey;
 use crate::wal::test_support::open_everything;
 use holdfast_cluster::{
     Amendment, ChangeMetadata, Command, HASH_PASSWORDS, IkeSpi, MemberId, Owner, Setting,
-    SettingEdit, SettingsCommand, StateChange, UnknownFields,
+    SettingEdit, SettingsCommand, StateChange,
 };
 use holdfast_crypto::SecretBytes;
 
@@ -25,7 +25,6 @@ fn put(spi: u64, key: [u8; 32]) -> StateChange {
         connection: "road".to_owned(),
         state: SecretBytes::new(key.to_vec()),
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     }
 }
 

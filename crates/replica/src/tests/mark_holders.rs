@@ -23,20 +23,6 @@ fn report(network: &mut Network, leader: MemberId, holders: MarkHolders) {
 }
 
 #[test]
-fn marks_replace_horizons_only_after_a_flush_and_when_every_running_member_has_them() {
-    let (mut network, owner) = settled(1, Conditions::default());
-    let all = complete(&network, owner);
-    let mut two = all.clone();
-    two.processes.remove(&others(&network, owner)[0]);
-    let unflushed = MarkHolders { flushed: None, ..all.clone() };
-    let uses_marks = [two, unflushed, all].map(|holders| {
-        report(&mut network, owner, holders);
-        network.replica(owner).unwrap().state().membership().uses_marks()
-    });
-    assert_eq!(uses_marks, [false, false, true]);
-}
-
-#[test]
 fn restarted_member_is_registered_only_when_its_new_process_has_the_marks_of_this_term() {
     let (mut network, owner) = settled(2, Conditions::default());
     let (before, restarted) = (complete(&network, owner), others(&network, owner)[0]);

@@ -257,21 +257,8 @@ fn new_cluster_takes_the_feature_level_of_its_founding_majority() {
 }
 
 #[test]
-fn cluster_membership_is_stored_in_the_raft_log_only_once_all_nodes_support_that() {
-    let oldest = Conditions { level_max: level::FIRST, ..Conditions::default() };
-    let mut network = Network::new(3, 5, oldest);
-    let owner = network.run_until_owned();
-    network.run_for_ms(500);
-    assert_eq!(network.replica(owner).unwrap().state().membership().configuration(), None);
-    assert_eq!(
-        begin(&mut network, owner, Some(FOUR), None),
-        Err(ProposeError::Level { needed: level::MEMBERSHIP, cluster: level::FIRST })
-    );
-}
-
-#[test]
 fn upgrade_does_not_raise_the_feature_level_while_a_member_is_away() {
-    let old = Conditions { level_max: level::SETTINGS, ..Conditions::default() };
+    let old = Conditions { level_max: level::FLOOR, ..Conditions::default() };
     let (mut network, _) = settled(18, old);
     network.conditions_mut().level_max = u32::MAX;
     network.members().into_iter().for_each(|id| network.crash(id));
@@ -279,7 +266,7 @@ fn upgrade_does_not_raise_the_feature_level_while_a_member_is_away() {
     let owner = network.run_until_owned();
     network.run_for_ms(2_000);
     let level = |network: &Network| network.replica(owner).unwrap().state().membership().level();
-    assert_eq!(level(&network), level::SETTINGS);
+    assert_eq!(level(&network), level::FLOOR);
     network.start(THREE);
     network.run_for_ms(500);
     assert_eq!(level(&network), level::LEVEL);
@@ -326,14 +313,14 @@ fn addresses_in_the_files_are_tried_after_the_recorded_ones_when_all_members_mov
 
 #[test]
 fn cluster_feature_level_does_not_rise_while_any_node_is_limited_to_an_older_level() {
-    let conditions = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
+    let conditions = Conditions { level_max: level::FLOOR, ..Conditions::default() };
     let (mut network, owner) = settled(16, conditions);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
-    assert_eq!(level(&network, owner), level::MEMBERSHIP);
+    assert_eq!(level(&network, owner), level::FLOOR);
     network.conditions_mut().level_max = u32::MAX;
     for id in network.members() {
         let owner = network.run_until_owned();
-        assert_eq!(level(&network, owner), level::MEMBERSHIP, "one still holds it back");
+        assert_eq!(level(&network, owner), level::FLOOR, "one still holds it back");
         network.crash(id);
         network.start(id);
         network.run_for_ms(500);
@@ -344,7 +331,7 @@ fn cluster_feature_level_does_not_rise_while_any_node_is_limited_to_an_older_lev
 
 #[test]
 fn cluster_feature_level_rises_only_on_command_if_any_node_is_set_to_manual_upgrades() {
-    let held = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
+    let held = Conditions { level_max: level::FLOOR, ..Conditions::default() };
     let (mut network, _) = settled(17, held);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
     for (at, id) in network.members().into_iter().enumerate() {
@@ -357,10 +344,10 @@ fn cluster_feature_level_rises_only_on_command_if_any_node_is_set_to_manual_upgr
     }
     let owner = network.run_until_owned();
     network.run_for_ms(500);
-    assert_eq!(level(&network, owner), level::MEMBERSHIP);
+    assert_eq!(level(&network, owner), level::FLOOR);
     let replica = network.replica(owner).unwrap();
     assert_eq!(replica.level_held_back(), Some(level::LEVEL));
-    assert_eq!(replica.pending_level(), Some(level::MEMBERSHIP), "nobody waits for it");
+    assert_eq!(replica.pending_level(), Some(level::FLOOR), "nobody waits for it");
     let raise = Command::Members(MemberCommand::RaiseLevel(level::LEVEL));
     network.propose(owner, &raise).unwrap();
     network.run_for_ms(200);
@@ -370,7 +357,7 @@ fn cluster_feature_level_rises_only_on_command_if_any_node_is_set_to_manual_upgr
 
 #[test]
 fn feature_level_does_not_rise_while_the_last_members_upgrade_is_unconfirmed() {
-    let old = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
+    let old = Conditions { level_max: level::FLOOR, ..Conditions::default() };
     let (mut network, _) = settled(17, old);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
     let members = network.members();
@@ -383,7 +370,7 @@ fn feature_level_does_not_rise_while_the_last_members_upgrade_is_unconfirmed() {
         network.run_for_ms(500);
     }
     let owner = network.run_until_owned();
-    assert_eq!(level(&network, owner), level::MEMBERSHIP);
+    assert_eq!(level(&network, owner), level::FLOOR);
     network.replica_mut(last).unwrap().set_on_trial(false);
     network.run_for_ms(200);
     assert_eq!(level(&network, owner), level::LEVEL);
@@ -474,16 +461,22 @@ fn members_that_moved_one_by_one_find_each_other_without_edits_to_the_other_file
 
 #[test]
 fn removal_waits_while_the_running_members_would_not_be_a_majority() {
-    let conditions = Conditions { level_max: level::SELF_KNOWLEDGE - 1, ..Conditions::default() };
-    let (mut network, owner) = settled(18, conditions);
-    let [dead, healthy] = others(&network, owner)[..] else { panic!("three members") };
+    let mut network = Network::new(5, 18, Conditions::default());
+    let owner = network.run_until_owned();
+    network.run_for_ms(200);
+    let [dead, lost, leaving, staying] = others(&network, owner)[..] else {
+        panic!("five members")
+    };
     network.crash(dead);
+    network.crash(lost);
     network.run_for_ms(500);
-    begin(&mut network, owner, None, Some(healthy)).unwrap();
+
+    begin(&mut network, owner, None, Some(leaving)).unwrap();
     network.run_for_ms(1_000);
-    assert_eq!(configuration(&network, owner), &voters(&[1, 2, 3]));
+    assert_eq!(configuration(&network, owner), &voters(&[1, 2, 3, 4, 5]));
     assert_eq!(network.owner(), Some(owner));
+
     network.start(dead);
     finish(&mut network, 2_000);
-    assert_eq!(configuration(&network, owner), &voters(&[owner.0, dead.0]));
+    assert_eq!(configuration(&network, owner), &voters(&[owner.0, dead.0, lost.0, staying.0]));
 }

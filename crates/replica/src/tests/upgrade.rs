@@ -4,7 +4,7 @@ use super::{ONE, THREE, TWO, drain, sent_by_two};
 use crate::testing::WAL_KEY;
 use crate::wal::{NamedBytes, WalKey, recover};
 use crate::{Config, MessageError, Output, Recovered, Replica, ReplicaError, Timing};
-use holdfast_cluster::{CodecError, Command, IkeSpi, Incarnation, State, TargetId, level};
+use holdfast_cluster::{CodecError, Command, IkeSpi, Incarnation, State, TargetId};
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -37,7 +37,7 @@ fn wal_written_by_the_first_release_is_read_in_full() {
     for spi in 0xabc1..=0xabc4 {
         assert_eq!(state.ike_sa(IkeSpi(spi)).unwrap().state.as_bytes(), b"an exported IKE SA");
     }
-    assert_eq!(state.membership().level(), level::FIRST, "nobody has shown more yet");
+    assert_eq!(state.membership().level(), 1, "nobody has shown more yet");
     let replica = Replica::new(config(), recovery.recovered, Nanos::ZERO).unwrap();
     assert_eq!(replica.configuration().voters.len(), 3, "who votes is what the file says");
 }

@@ -6,7 +6,7 @@ use super::node::SentFrame;
 use super::setup::COMMON;
 use super::{Event, World};
 use super::{Peer, Target};
-use holdfast_cluster::{MemberId, StateChange, UnknownFields};
+use holdfast_cluster::{MemberId, StateChange};
 use holdfast_member::testing;
 use holdfast_packet::{MacAddr, Side};
 

@@ -114,5 +114,5 @@ impl World {
 
 /// Returns whether a successor would rely on the SA's mark.
 fn needs_majority(state: &State, spi: Spi) -> bool {
-    state.membership().uses_marks() && state.child(spi).is_some_and(|child| !child.is_exempt)
+    state.child(spi).is_some_and(|child| !child.is_exempt)
 }

@@ -8,7 +8,7 @@ mod turns;
 
 use super::*;
 use holdfast_bgp::{Config, Down, IpNet, Path};
-use holdfast_cluster::{MemberRecord, level};
+use holdfast_cluster::MemberRecord;
 use site::{A, B, CORE, HOLD_MS, Site, net};
 
 const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
@@ -376,21 +376,6 @@ fn bgp_sessions_start_again_after_a_power_loss_of_the_whole_cluster() {
     assert!(ms < 3_000, "the neighbours waited {ms} ms for their next KEEPALIVE");
     site.wait("the route", |site| site.route(0) == Some(A));
     site.assert_resets([1; 3]);
-}
-
-#[test]
-fn bgp_starts_when_a_rolling_upgrade_reaches_its_feature_level() {
-    let mut site = Site::new(Setup { level_max: level::NAT, ..Setup::default() }, &[]);
-    for id in MEMBERS {
-        assert!(site.listed("core").unwrap().reason.contains("feature level 24"));
-        assert_eq!(site.state().bgp().sessions().len(), 0);
-        site.world.edit(id, |config| config.level_max = u32::MAX);
-        site.world.restart(id, false).unwrap();
-        site.run(500);
-    }
-    site.wait("the level", |site| site.state().membership().level() >= level::ROUTING);
-    site.connect();
-    site.assert_resets([0; 3]);
 }
 
 #[test]

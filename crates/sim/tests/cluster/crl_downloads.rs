@@ -106,10 +106,9 @@ fn owner_state(world: &World) -> &holdfast_cluster::State {
 }
 
 /// Returns a simulated cluster whose CRL URLs `edit` sets, and whose peer has not connected yet.
-fn with_urls(edit: fn(&mut MemberConfig), level_max: u32) -> World {
+fn with_urls(edit: fn(&mut MemberConfig)) -> World {
     let logins = vec![Login::Certificate];
-    let mut world =
-        world(Setup { peers: 1, logins, shared_settings: true, level_max, ..Setup::default() });
+    let mut world = world(Setup { peers: 1, logins, shared_settings: true, ..Setup::default() });
     MEMBERS.into_iter().for_each(|id| world.edit(id, edit));
     restart_all(&mut world);
     issue(&mut world, &[]);
@@ -139,7 +138,7 @@ fn issue_by((ca, ca_pem): &(Issuer<'_, KeyPair>, String), world: &mut World, url
 /// Returns a simulated cluster that has downloaded its first CRL, and a connected peer that ignores
 /// requests to disconnect.
 fn with_first_crl() -> World {
-    let mut world = with_urls(use_crl_url, Setup::default().level_max);
+    let mut world = with_urls(use_crl_url);
     serve(&mut world, Ok(&crl(1, 2..4)));
     world.run_for_ms(100);
     let mut world = connect(world);
@@ -240,7 +239,7 @@ fn new_owner_keeps_tunnels_but_delays_new_logins_until_it_has_parsed_the_replica
 
 #[test]
 fn advice_for_a_pending_and_for_a_failed_download_cures_them() {
-    let mut world = with_urls(use_crl_url, Setup::default().level_max);
+    let mut world = with_urls(use_crl_url);
     world.run_for_ms(2_000);
     let at = owner(&world);
     let pending = Advice::of(&mut world, at, "crl_not_downloaded", "`holdfast crl list`");

@@ -2,7 +2,6 @@
 
 use super::services::{set, set_check};
 use super::*;
-use holdfast_cluster::level;
 use holdfast_member::Delivery;
 use holdfast_member::limits::{FIRST_FLOW_SCAN_MS, FLOWS_PER_STEP};
 use holdfast_packet::tcp::{
@@ -170,13 +169,9 @@ fn drain_with_nat_delivery_knows_the_idle_connections_after_a_failover_or_a_rest
 
 #[test]
 fn switchover_does_not_vouch_for_flows_that_an_owner_may_have_missed() {
-    let cases: [(u32, &[Change]); 3] = [
-        (level::SERVERS, &[crash, switch_over]),
-        (level::SERVERS, &[switch_over, crash]),
-        (level::SERVERS - 1, &[switch_over]),
-    ];
-    for (level_max, changes) in cases {
-        let mut world = serving(Setup { level_max, ..Setup::default() }, "");
+    let cases: [[Change; 2]; 2] = [[crash, switch_over], [switch_over, crash]];
+    for changes in cases {
+        let mut world = serving(Setup::default(), "");
         Connection::open(&mut world, 1);
 
         changes.iter().for_each(|change| change(&mut world));

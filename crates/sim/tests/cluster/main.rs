@@ -44,6 +44,7 @@ mod listing;
 mod logins;
 mod marks;
 mod members;
+mod migration;
 mod nat_rebinding;
 mod neighbours;
 mod one_network;

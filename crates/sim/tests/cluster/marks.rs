@@ -1,7 +1,6 @@
 //! Replay marks: the wait for a majority, exemptions, and failovers without a rekey.
 
 use super::*;
-use holdfast_cluster::level;
 use holdfast_datapath::Metric;
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_sim::refusers::Refuser;
@@ -292,23 +291,6 @@ fn outgoing_voter_that_is_elected_during_its_removal_switches_over() {
     world.run_until(TIMEOUT_MS, |world| world.node(leaving).is_none()).expect("the removal");
     world.run_for_ms(100);
     assert!(world.peers()[0].longest_silence_ms(start, world.now()) <= 10);
-    assert_same_sas_and_no_replay(&mut world);
-}
-
-#[test]
-fn client_keeps_its_sa_through_a_crash_and_a_switchover_before_the_level_rises() {
-    let (logins, level_max) = (vec![Login::Password], level::MARKS - 1);
-    let mut world = connected(Setup { members: 5, logins, level_max, ..Setup::default() });
-    world.run_for_ms(500);
-    assert_resumes_after_crash(&mut world, 60);
-    world.run_for_ms(500);
-    let (second, start) = (owner(&world), world.now());
-    assert!(matches!(
-        ask(&mut world, second, OperatorRequest::handover(None)),
-        OperatorReply::Done(_)
-    ));
-    send(&mut world, None, 50);
-    assert_eq!(world.peers()[0].unanswered_since(start), 0);
     assert_same_sas_and_no_replay(&mut world);
 }
 

@@ -109,7 +109,7 @@ fn two_members_that_move_together_find_each_other_although_one_of_them_leads() {
 
 #[test]
 fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
-    let mut world = connected(Setup { level_max: level::CONTINUITY, ..Setup::default() });
+    let mut world = connected(Setup { level_max: level::FLOOR, ..Setup::default() });
     let finalize = OperatorRequest::FINALIZE;
     let before = owner(&world);
     let OperatorReply::Refused(refused) = ask(&mut world, before, finalize.clone()) else {
@@ -140,7 +140,7 @@ fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
         world.set_release_on_trial(id, false);
         world.run_for_ms(200);
     }
-    assert_eq!(level(&mut world), (level::CONTINUITY, Some(level::LEVEL)));
+    assert_eq!(level(&mut world), (level::FLOOR, Some(level::LEVEL)));
     let OperatorReply::Done(done) = ask(&mut world, after, finalize) else {
         panic!("the owner accepts the request");
     };
@@ -254,8 +254,8 @@ fn removing_a_running_member_is_refused_while_another_is_down() {
 }
 
 #[test]
-fn upgraded_cluster_takes_second_addresses_and_preferences_from_the_files() {
-    let mut world = connected(Setup { level_max: level::SELF_KNOWLEDGE - 1, ..Setup::default() });
+fn cluster_takes_new_second_addresses_and_preferences_from_the_files() {
+    let mut world = connected(Setup::default());
     fn facts(id: MemberId) -> MemberRecord {
         MemberRecord {
             second_address: format!("10.98.0.{id}:7000"),
@@ -266,9 +266,8 @@ fn upgraded_cluster_takes_second_addresses_and_preferences_from_the_files() {
     }
     for id in (1..=3).map(MemberId) {
         let recorded = world.node(owner(&world)).unwrap().member().state().membership();
-        assert!(recorded.records().all(|(_, record)| record.second_address.is_empty()));
+        assert_eq!(recorded.record(id).unwrap().second_address, "");
         world.edit(id, |config| {
-            config.level_max = u32::MAX;
             config.member_addresses.insert(config.id, facts(config.id));
         });
         world.restart(id, false).unwrap();

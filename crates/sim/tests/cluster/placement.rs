@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
-use holdfast_cluster::{TargetId, level};
+use holdfast_cluster::TargetId;
 use holdfast_datapath::{Affinity, OTHER_IDLE_S};
 use holdfast_ike::testing::certificates::UNIX_S;
 use holdfast_ipsec::TrafficSelector;
@@ -328,16 +328,6 @@ fn switch_fail_open_on(world: &mut World) -> OperatorReply {
     let wish = SettingsRequest::new(change, note);
     let owner = owner(world);
     ask(world, owner, OperatorRequest::ChangeSettings(Box::new(wish)))
-}
-
-#[test]
-fn drain_deadlines_and_fail_open_are_refused_until_every_member_is_upgraded() {
-    let level_max = level::SAFE_OPERATIONS - 1;
-    let mut world = connected(Setup { shared_settings: true, level_max, ..Setup::default() });
-    for reply in [switch_fail_open_on(&mut world), drain_with_deadline(&mut world, 8)] {
-        let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-        assert!(refused.message.contains("needs feature level 14"), "{refused:?}");
-    }
 }
 
 #[test]

@@ -150,50 +150,6 @@ fn reestablishing_the_ike_sa_after_a_failover_completes_despite_a_second_failove
     }
 }
 
-#[test]
-fn strict_failover_policy_does_not_rekey_and_reports_packets_dropped_as_possible_replays() {
-    // An SA starts with a horizon ahead of its traffic only at the levels of earlier releases.
-    let level_max = holdfast_cluster::level::HORIZON_KINDS - 1;
-    let setup = Setup { policy: TakeoverPolicy::Strict, level_max, ..Setup::default() };
-    let (mut world, _) = paused_takeover(setup);
-    let now = world.now();
-    world.peers_mut()[0].set_traffic(now, Some(5_000));
-    world.run_for_ms(20);
-    let new_owner = owner(&world);
-    let OperatorReply::Response(ResponseKind::SaList(list)) = ask(
-        &mut world,
-        new_owner,
-        OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())),
-    ) else {
-        panic!("another answer")
-    };
-    assert_eq!(list.child_sas[0].policy, TakeoverPolicy::Strict.name());
-    assert_eq!(list.child_sas[0].continuity, holdfast_member::Continuity::Ambiguous.name());
-    let OperatorReply::Status(status) = ask(&mut world, new_owner, OperatorRequest::STATUS) else {
-        panic!("another answer")
-    };
-    let said =
-        |problem: &holdfast_api::Problem| problem.what.contains("dropped as possible replays");
-    assert!(status.problems.iter().any(said), "{:?}", status.problems);
-    world.run_for_ms(3_000);
-    let start = world.now();
-    world.run_for_ms(100);
-    assert!(
-        world.peers()[0].first_answer_since(start).is_some(),
-        "the peer's sequence numbers have left the ambiguous zone"
-    );
-    assert_eq!(world.peers()[0].rekeys(), 0);
-    let OperatorReply::Response(ResponseKind::SaList(list)) = ask(
-        &mut world,
-        new_owner,
-        OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())),
-    ) else {
-        panic!("another answer")
-    };
-    assert_eq!(list.child_sas[0].continuity, holdfast_member::Continuity::Certain.name());
-    assert_invariants(&mut world);
-}
-
 /// Kills the owner. Returns the duration of the failover and the additional time without replies,
 /// in milliseconds.
 fn stall_ms(world: &mut World) -> (u64, u64) {

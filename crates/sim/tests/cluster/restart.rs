@@ -141,14 +141,6 @@ fn power_loss_or_missing_memory_retires_the_keys_only_once() {
     }
 }
 
-#[test]
-fn restart_below_the_feature_level_of_marks_retires_the_keys() {
-    let (mut world, id) =
-        serving(Setup { level_max: holdfast_cluster::level::MARKS - 1, ..single() });
-    restart(&mut world, id, false);
-    assert_eq!(retirements(&world), 1);
-}
-
 fn after_restored_disk(mutation: Option<Mutation>) -> World {
     // With small grants, the copy soon lacks numbers that were used under the same owner.
     let (mut world, id) = serving(Setup { mutation, small_numbers: true, ..single() });

@@ -130,9 +130,8 @@ fn election_with_a_rolled_back_voter_reuses_no_sequence_number() {
 #[test]
 fn member_with_entries_that_the_majority_lost_adopts_the_majoritys_log() {
     for seed in seeds(6) {
-        // Without far horizons, the traffic needs log entries all the time.
-        let level_max = holdfast_cluster::level::HORIZON_KINDS - 1;
-        let mut world = connected(Setup { seed, level_max, ..Setup::default() });
+        // With small grants, the traffic needs log entries all the time.
+        let mut world = connected(Setup { seed, small_numbers: true, ..Setup::default() });
         world.run_for_ms(300);
         let first = owner(&world);
         let others: Vec<MemberId> = MEMBERS.into_iter().filter(|id| *id != first).collect();

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_api::{ChangeSas, RecoveryRequest, RequestKind, ResponseKind, SaChange};
-use holdfast_cluster::{HolderKey, IkeSpi, RestrictedCa, Revoked, State, level};
+use holdfast_cluster::{HolderKey, IkeSpi, RestrictedCa, Revoked, State};
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_sim::world::Login;
 use std::collections::BTreeSet;
@@ -245,7 +245,7 @@ fn sessions_that_refuse_or_ignore_the_rekey_after_a_revocation_are_closed_and_li
 }
 
 #[test]
-fn revocation_is_refused_without_a_remaining_majority_a_known_member_or_the_feature_level() {
+fn revocation_is_refused_without_a_remaining_majority_or_a_known_member() {
     let mut world = settled(Setup::default());
     let (first, others) = (owner(&world), standbys(&world));
     world.kill(others[1]);
@@ -259,12 +259,8 @@ fn revocation_is_refused_without_a_remaining_majority_a_known_member_or_the_feat
         known.outlast(&mut world, first);
         assert!(state(&world, first).membership().is_retired(absent));
     }
-    for (setup, reason) in [
-        (Setup { members: 1, ..Setup::default() }, "last member"),
-        (Setup { level_max: level::ROUTING, ..Setup::default() }, "feature level"),
-    ] {
-        let mut world = connected(setup);
-        let first = owner(&world);
-        assert!(revoke(&mut world, first, first, false).unwrap_err().contains(reason));
-    }
+
+    let mut world = connected(Setup { members: 1, ..Setup::default() });
+    let only = owner(&world);
+    assert!(revoke(&mut world, only, only, false).unwrap_err().contains("last member"));
 }

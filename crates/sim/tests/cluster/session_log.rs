@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_api::{ChangeSas, SaChange};
-use holdfast_cluster::{Session, SessionPosition, level};
+use holdfast_cluster::{Session, SessionPosition};
 use holdfast_eap::radius::Status;
 
 /// Returns the session records in the replicated state of a member.
@@ -89,36 +89,4 @@ fn vpn_session_keeps_its_counted_bytes_in_a_failover_and_ends_at_once_when_an_op
     assert_eq!(events(&world), ["start", "operator"]);
     let usage = records(&world, at).remove(1).usage;
     assert!(usage.bytes_in > 0 && usage.bytes_out > 0, "{usage:?}");
-}
-
-#[test]
-fn tunnel_from_before_an_upgrade_enters_the_vpn_session_log_when_the_feature_level_rises() {
-    let mut world = connected(Setup { level_max: level::SESSION_LOG - 1, ..Setup::default() });
-    act(&mut world, |peer, now| peer.set_traffic(now, None), 0);
-    for id in [1, 2, 3].map(MemberId) {
-        assert!(events(&world).is_empty());
-        world.kill(id);
-        world.edit(id, |config| config.level_max = u32::MAX);
-        world.restart(id, false).unwrap();
-        world.run_for_ms(3_000);
-    }
-    assert_eq!(events(&world), ["start"]);
-    assert_eq!(records(&world, owner(&world))[0].usage.epoch, 0, "its bytes are incomplete");
-    assert_invariants(&mut world);
-}
-
-#[test]
-fn open_vpn_session_gets_its_authentication_method_when_all_members_can_store_it() {
-    let mut world = connected(Setup { level_max: level::CONTAINMENT - 1, ..Setup::default() });
-    act(&mut world, |peer, now| peer.set_traffic(now, None), 0);
-    for id in [1, 2, 3].map(MemberId) {
-        world.kill(id);
-        world.edit(id, |config| config.level_max = u32::MAX);
-        world.restart(id, false).unwrap();
-        world.run_for_ms(3_000);
-    }
-    let records = records(&world, owner(&world));
-    let proofs = records.iter().map(|it| (&*it.peer.authentication, it.peer.has_shared_key));
-    assert_eq!(proofs.collect::<Vec<_>>(), [("", false), ("psk", true)]);
-    assert_invariants(&mut world);
 }

@@ -2,7 +2,7 @@
 
 use super::settings::{all_use, change, configured, edit};
 use super::*;
-use holdfast_cluster::{MemberRecord, SessionPosition, State, level};
+use holdfast_cluster::{MemberRecord, SessionPosition, State};
 use holdfast_packet::{Nanos, frame};
 use holdfast_sim::world::{BEYOND, NAT_ADDRESSES};
 use std::collections::{BTreeMap, BTreeSet};
@@ -471,32 +471,29 @@ fn open_at_site(world: &mut World) -> Flows {
 }
 
 #[test]
-fn nat_flows_move_to_a_backup_tunnel_also_if_they_are_older_than_an_upgrade() {
-    for level_max in [level::SERVERS - 1, u32::MAX] {
-        let mut world = site_with_backup(Setup { level_max, ..Setup::with_source_nat() });
-        let flows = open_at_site(&mut world);
-        assert_eq!(flows.len(), 64);
+fn nat_flows_move_to_a_backup_tunnel_after_a_restart_of_each_member() {
+    let mut world = site_with_backup(Setup::with_source_nat());
+    let flows = open_at_site(&mut world);
+    assert_eq!(flows.len(), 64);
 
-        for id in [1, 2, 3].map(MemberId) {
-            world.edit(id, |config| config.level_max = u32::MAX);
-            world.restart(id, false).unwrap();
-            world.run_for_ms(2_000);
-        }
-        assert_eq!(world.broken_nat_flows(&flows), 0);
-        let logged: Vec<_> = state(&world).sessions().log().open().collect();
-        assert_eq!(logged[0].usage.nat, logged[1].usage.nat);
-
-        world.log_out(0);
-        world.run_for_ms(1);
-        world.set_peer_plugged(0, false);
-        world.run_for_ms(100);
-        for to in flows.keys() {
-            world.send_from_inside(&frame::udp_packet(BEYOND, 7, *to.ip(), to.port(), b"?"));
-        }
-        world.run_for_ms(100);
-        assert_eq!(world.peers()[1].calls(), 64);
-        assert_invariants(&mut world);
+    for id in [1, 2, 3].map(MemberId) {
+        world.restart(id, false).unwrap();
+        world.run_for_ms(2_000);
     }
+    assert_eq!(world.broken_nat_flows(&flows), 0);
+    let logged: Vec<_> = state(&world).sessions().log().open().collect();
+    assert_eq!(logged[0].usage.nat, logged[1].usage.nat);
+
+    world.log_out(0);
+    world.run_for_ms(1);
+    world.set_peer_plugged(0, false);
+    world.run_for_ms(100);
+    for to in flows.keys() {
+        world.send_from_inside(&frame::udp_packet(BEYOND, 7, *to.ip(), to.port(), b"?"));
+    }
+    world.run_for_ms(100);
+    assert_eq!(world.peers()[1].calls(), 64);
+    assert_invariants(&mut world);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::settings::{change, edit};
 use super::*;
-use holdfast_cluster::{MemberRecord, RecipientKey, SessionPolicy, State, level};
+use holdfast_cluster::{MemberRecord, RecipientKey, SessionPolicy, State};
 use holdfast_replica::Recovered;
 use holdfast_sim::world::Disk;
 
@@ -92,24 +92,6 @@ fn standby_that_missed_a_key_change_takes_over_with_what_only_the_witness_has() 
         assert_eq!(world.snapshots() > snapshots, by_snapshot);
         assert_invariants(&mut world);
     }
-}
-
-#[test]
-fn witness_purges_its_secrets_when_the_feature_level_rises() {
-    let mut world = world(site());
-    world.edit(TWO, |config| config.level_max = level::ROUTING);
-    world.restart(TWO, false).unwrap();
-    let mut world = with_secrets(world);
-    assert_eq!(revealed(&world, WITNESS), [true; 4]);
-    world.edit(TWO, |_| {});
-    world.restart(TWO, false).unwrap();
-    world.run_for_ms(1_500);
-    assert_eq!(revealed(&world, WITNESS), [false; 4]);
-    let entries = world.copy_disk(WITNESS).crash().entries;
-    let mut commands = entries.iter().map(|it| holdfast_cluster::Command::decode(&it.data));
-    assert!(!commands.any(|it| matches!(it, Ok(holdfast_cluster::Command::SetLogKeys { .. }))));
-    assert_fast_failover(&mut world);
-    assert_invariants(&mut world);
 }
 
 #[test]

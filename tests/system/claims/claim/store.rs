@@ -7,7 +7,7 @@ use crate::common::{
 };
 use holdfast_cluster::{
     Command, Effect, Epoch, IkeSpi, Incarnation, MemberId, Owner, RecordName, Refusal, State,
-    StateChange, UnknownFields,
+    StateChange,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_testbed::links::Network;
@@ -208,7 +208,6 @@ fn a_delete_by_a_stale_owner_is_refused() {
         spi,
         connection: "bed".to_owned(),
         state: SecretBytes::new(vec![7; 64]),
-        unknown_fields: UnknownFields::NONE,
     };
     let carry_on = |owner, from| Command::AdoptRecords {
         owner,

@@ -9,7 +9,6 @@ use crate::context::Context;
 use crate::limits;
 use crate::networks::Networks;
 use crate::succession::Succession;
-use holdfast_cluster::level;
 use holdfast_packet::path_test::{FULL_SIZE, Reply, size_ping};
 use holdfast_packet::{Nanos, Side, frame};
 use std::net::Ipv4Addr;
@@ -61,8 +60,7 @@ impl Succession {
         side: Side,
     ) {
         let Self { health, others, .. } = self;
-        let is_needed = cx.level() >= level::MACHINE
-            && health.probed_side(side) == side
+        let is_needed = health.probed_side(side) == side
             && !health.reach(side).is_decided_by_members()
             && cx
                 .replica

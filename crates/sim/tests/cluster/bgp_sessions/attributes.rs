@@ -58,20 +58,6 @@ fn ignored_prefix_is_shown_until_the_neighbor_answers_the_route_refresh() {
 }
 
 #[test]
-fn no_export_takes_effect_for_the_known_routes_when_an_upgrade_ends() {
-    let mut site = Site::up(Setup { level_max: level::TUNNELS - 1, ..Setup::default() }, &[]);
-    site.routers[A].announce(net(2), Path { no_export: true, ..Path::default() });
-    site.wait_for_routes(3);
-    for id in MEMBERS {
-        site.run(700);
-        site.world.edit(id, |config| config.level_max = u32::MAX);
-        site.world.restart(id, false).unwrap();
-    }
-    site.wait_for_routes(2);
-    site.assert_resets([0; 3]);
-}
-
-#[test]
 fn origin_outweighs_the_med_with_trust_routes() {
     let mut site = usual();
     site.announce(B, 0..1, 5);

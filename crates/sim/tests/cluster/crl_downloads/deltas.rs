@@ -1,7 +1,6 @@
 //! Delta CRLs that the cluster downloads, across failovers and upgrades.
 
 use super::*;
-use holdfast_cluster::level;
 use holdfast_member::FetchError;
 use rcgen::SigningKey;
 
@@ -91,7 +90,7 @@ pub(super) fn can_log_in(world: &mut World) -> bool {
 
 #[test]
 fn announced_delta_crl_disconnects_the_peer_and_a_new_owner_applies_it_without_the_server() {
-    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let mut world = with_urls(use_crl_url);
     let base = base(1, 9, &[LDAP_URL, DELTA_URL, MIRROR_URL]);
     let requested = publish(&mut world, &[(URL, &base), (MIRROR_URL, &delta(1, 2, 8))]);
     assert_eq!(requested, [URL, DELTA_URL, MIRROR_URL]);
@@ -119,7 +118,7 @@ fn announced_delta_crl_disconnects_the_peer_and_a_new_owner_applies_it_without_t
 
 #[test]
 fn delta_crl_stays_in_force_until_a_base_crl_accounts_for_its_revocations() {
-    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let mut world = with_urls(use_crl_url);
     let first = base(1, 9, &[DELTA_URL]);
     publish(&mut world, &[(URL, &first), (DELTA_URL, &delta(1, 3, PEER))]);
 
@@ -150,7 +149,7 @@ fn delta_crl_outlives_its_url_until_a_newer_crl_accounts_for_it() {
         (use_crl_url as fn(&mut _), (MOVED_URL, base(4, 9, &[]))),
         (|config| use_crl_urls(config, &[URL, DELTA_URL]), (DELTA_URL, delta(1, 4, 8))),
     ] {
-        let mut world = with_urls(before, level::LEVEL);
+        let mut world = with_urls(before);
         publish(&mut world, &[(URL, &first), (DELTA_URL, &revoking)]);
         reconfigure(&mut world, |config| use_crl_urls(config, &[MOVED_URL]));
         publish(&mut world, &[(MOVED_URL, &first)]);
@@ -169,7 +168,7 @@ fn delta_crl_outlives_its_url_until_a_newer_crl_accounts_for_it() {
 
 #[test]
 fn url_that_is_added_again_accepts_any_delta_crl_and_the_kept_one_goes_with_its_ca() {
-    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let mut world = with_urls(use_crl_url);
     let base = base(1, 9, &[DELTA_URL]);
     publish(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 3, PEER))]);
     reconfigure(&mut world, |config| use_crl_urls(config, &[]));
@@ -187,7 +186,7 @@ fn url_that_is_added_again_accepts_any_delta_crl_and_the_kept_one_goes_with_its_
 #[test]
 fn configured_base_crl_is_reported_while_its_delta_crl_is_missing_despite_a_crl_url() {
     let edit = |config: &mut _| use_crls(config, &[MIRROR_URL], &[&base(1, 9, &[DELTA_URL])]);
-    let mut world = with_urls(edit, level::LEVEL);
+    let mut world = with_urls(edit);
     publish(&mut world, &[]);
     let at = owner(&world);
     let is_reported = |world: &mut World| {
@@ -205,7 +204,7 @@ fn dead_or_outdated_first_mirror_does_not_hide_the_need_for_a_newer_base_crl() {
     let newer = delta(4, 5, 8);
     let files = [(URL, base.as_slice()), (MIRROR_URL, &newer), (DELTA_URL, &expired)];
     for files in [&files[..2], &files] {
-        let mut world = with_urls(use_crl_url, level::LEVEL);
+        let mut world = with_urls(use_crl_url);
         publish(&mut world, &[(URL, &base), (DELTA_URL, &expired)]);
         assert!(crl_problems(&mut world).contains("on the server has expired"));
         assert_eq!(refresh_from(&mut world, files), [URL, DELTA_URL, MIRROR_URL, URL]);
@@ -221,7 +220,7 @@ fn status_404_for_a_url_with_a_plus_sign_names_the_iis_setting() {
         (DELTA_URL, 500, false),
         (MOVED_URL, 404, false),
     ] {
-        let mut world = with_urls(use_crl_url, level::LEVEL);
+        let mut world = with_urls(use_crl_url);
         serve(&mut world, Ok(&base(1, 9, &[url])));
         serve_with(&mut world, |world, at| {
             world.serve_crl_by_url(at, |_| Err(FetchError::Status(code)))
@@ -235,7 +234,7 @@ fn status_404_for_a_url_with_a_plus_sign_names_the_iis_setting() {
 
 #[test]
 fn delta_crl_that_cannot_be_downloaded_is_reported_and_refuses_nobody() {
-    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let mut world = with_urls(use_crl_url);
     assert_eq!(publish(&mut world, &[(URL, &base(1, 9, &[LDAP_URL]))]), [URL]);
     let at = owner(&world);
     assert!(status(&mut world, at).crls[0].delta_skipped.contains("no HTTP or HTTPS URL"));
@@ -252,62 +251,11 @@ fn delta_crl_that_cannot_be_downloaded_is_reported_and_refuses_nobody() {
 
 #[test]
 fn configured_delta_crl_url_takes_the_place_of_the_announced_url() {
-    let mut world = with_urls(|config| use_crl_urls(config, &[URL, MIRROR_URL]), level::LEVEL);
+    let mut world = with_urls(|config| use_crl_urls(config, &[URL, MIRROR_URL]));
     let (base, delta) = (base(1, 9, &[DELTA_URL]), delta(1, 2, PEER));
     let files = [(URL, base.as_slice()), (MIRROR_URL, &delta)];
     publish(&mut world, &files);
     assert_eq!(refresh_from(&mut world, &files), [URL, MIRROR_URL]);
     assert_eq!(crl_problems(&mut world), "");
     assert!(!can_log_in(&mut world));
-}
-
-#[test]
-fn delta_crls_are_replicated_only_once_every_member_is_upgraded() {
-    let (base, delta) = (base(1, 9, &[DELTA_URL]), delta(1, 2, PEER));
-    let files = [(URL, base.as_slice()), (DELTA_URL, &delta)];
-    fn use_both(config: &mut MemberConfig) {
-        use_crl_urls(config, &[URL, DELTA_URL]);
-    }
-    fn upgrade<const URLS: usize>(config: &mut MemberConfig) {
-        use_crl_urls(config, &[URL, DELTA_URL][..URLS]);
-        config.level_max = u32::MAX;
-    }
-    for (urls, before, after) in
-        [(1, use_crl_url as fn(&mut _), upgrade::<1> as fn(&mut _)), (2, use_both, upgrade::<2>)]
-    {
-        let mut world = with_urls(before, level::STRICT_ACCESS - 1);
-        assert_eq!(publish(&mut world, &files).len(), urls);
-        assert_eq!(owner_state(&world).crls().lists().len(), 1);
-        let at = owner(&world);
-        let crls = status(&mut world, at).crls;
-        assert!(crls.iter().any(|it| it.delta_skipped.contains("feature level 20")), "{crls:?}");
-        // A problem would stop a rolling upgrade, so only a configured URL may cause one.
-        assert_eq!(crl_problems(&mut world).is_empty(), urls == 1);
-        assert!(can_log_in(&mut world));
-
-        reconfigure(&mut world, after);
-        world.run_for_ms(5_000);
-        publish(&mut world, &files);
-        assert_eq!(crl_problems(&mut world), "");
-        assert!(!can_log_in(&mut world));
-    }
-}
-
-#[test]
-fn configured_delta_crl_is_refused_until_every_member_is_upgraded() {
-    use crate::settings::{change, configured, edit};
-    let pem =
-        |der: &[u8]| holdfast_pki::plain_pem(der, holdfast_pki::ItemKind::Crls, None).unwrap();
-    for (level_max, crl, is_accepted) in [
-        (level::STRICT_ACCESS - 1, base(1, 9, &[DELTA_URL]), true),
-        (level::STRICT_ACCESS - 1, delta(1, 2, 9), false),
-        (level::STRICT_ACCESS, delta(1, 2, 9), true),
-    ] {
-        let mut world = configured(Setup { level_max, ..Setup::default() });
-        let at = owner(&world);
-        let reply =
-            format!("{:?}", change(&mut world, at, edit("authority.crl", Some(&pem(&crl)))));
-        assert_eq!(reply.contains("needs feature level 20"), !is_accepted, "{reply}");
-        assert_eq!(owner_state(&world).settings().generation() == 2, is_accepted);
-    }
 }

@@ -5,7 +5,6 @@ use super::deltas::{
     signed_until,
 };
 use super::*;
-use holdfast_cluster::level;
 use holdfast_member::FetchError;
 use holdfast_pki::CRL_POINTS_MAX;
 
@@ -21,7 +20,7 @@ fn use_points(config: &mut MemberConfig) {
 
 /// Returns a cluster with the CAs that `edit` sets, and a connected peer whose certificate names `urls`.
 fn connected(edit: fn(&mut MemberConfig), urls: &[&str]) -> World {
-    let mut world = with_urls(edit, level::LEVEL);
+    let mut world = with_urls(edit);
     issue(&mut world, urls);
     let mut world = connect(world);
     world.peers_mut()[0].set_traffic(holdfast_packet::Nanos::ZERO, None);
@@ -131,7 +130,7 @@ fn hanging_distribution_point_delays_neither_a_login_nor_a_configured_crl() {
         let other = CaEntry::new(&[other], &[], false).unwrap().with_crl_urls(urls, false);
         use_cas(config, vec![entry().with_crl_points("company".into(), 3_600), other]);
     };
-    let mut world = with_urls(edit, level::LEVEL);
+    let mut world = with_urls(edit);
     let answer = |world: &mut World, expected: (&str, bool)| {
         serve_with(world, |world, at| {
             world.serve_crl_by_url(at, |request| {

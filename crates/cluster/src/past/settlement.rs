@@ -1,55 +1,29 @@
-//! Settlement: in a switchover, the owner records exactly which of its granted sequence numbers it
-//! used. Owners settle only until the cluster uses marks ([`crate::level::MARKS`]).
+//! The switchover of a state that does not [use marks](crate::Membership::uses_marks).
 //!
-//! After a crash, the successor must treat all granted numbers as used. It sends from the end of
-//! the outbound range, and rejects inbound numbers up to the old limit (horizon). An owner that
-//! hands over can be exact. It stops its workers, collects their final sequence numbers, and
-//! commits them:
-//!
-//! ```text
-//!   owner        workers stop | Settle, Settle, ... Settle(last)  |
-//!   records                   | grants are rejected from here on  | complete
-//!   next owner                                                    | TakeOwnership: exact numbers
-//! ```
-//!
-//! # Why invariant 2 ("commit before use") holds
-//!
-//! *No sequence number is sent twice.* A worker is a single thread, and reports an SA's next number
-//! only after it has stopped encrypting. The owner proposes the reports only after every worker has
-//! made its last report. So when `Settle` is applied, no number at or above the reported one has
-//! been used.
-//!
-//! No such number is used later either. A stopped worker resumes encrypting only when its member
-//! gives it the SAs again. A member does that only if it becomes the owner again, with numbers from
-//! a later `TakeOwnership`, or if it abandons the settlement before proposing any of it. The
-//! owner's grants that follow `Settle` in the log are rejected, and earlier grants end below
-//! `outbound_high`, which never decreases. If only part of the settlement reaches the log, the
-//! takeover proceeds as after a crash.
-//!
-//! *No packet is accepted twice.* The same argument applies to decryption. A packet that the
-//! reported replay window marks as not received was not accepted by this owner and never will be,
-//! so the next owner may accept exactly these packets.
-//!
-//! This holds for any next owner, including an unplanned successor and the same member in a later
-//! term.
+//! The owner stopped its workers, and *settled*: it committed exactly which of its granted sequence
+//! numbers it had used. Its later grants were refused, and the next owner continued from those
+//! numbers. If only a part of the settlement reached the log, the takeover was that of a crash.
 
 use crate::effect::{Effect, Refusal};
 use crate::records::ChildRecord;
 use crate::state::State;
-use crate::{Mutation, Owner, limits, mutated, numbers};
+use crate::{Owner, numbers};
 use holdfast_ipsec::{ReplaySnapshot, Spi};
+
+/// The maximum number of Child SAs in one entry of a settlement.
+const ITEMS_MAX: usize = 1_024;
 
 /// The final sequence number state of one Child SA in a switchover. A Child SA that has carried no
 /// packets under this owner needs no item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettleItem {
     /// The Child SA's inbound SPI.
-    pub spi: Spi,
+    pub(crate) spi: Spi,
     /// The lowest outbound ESP sequence number that the Child SA had not used when its owner
     /// (active node) stopped.
-    pub outbound_next: u64,
+    pub(crate) outbound_next: u64,
     /// The Child SA's inbound replay window at the time its owner (active node) stopped.
-    pub edge: ReplaySnapshot,
+    pub(crate) edge: ReplaySnapshot,
 }
 
 /// A Child SA's sequence number state when its owner (active node) stopped for a switchover. It is
@@ -63,7 +37,7 @@ pub(crate) struct Settled {
 /// The progress of the current owner (active node) in recording its SAs' final ESP sequence numbers
 /// for a switchover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Settlement {
+pub(crate) enum Settlement {
     /// The active node is running normally, and no switchover has begun.
     #[default]
     Open,
@@ -79,11 +53,12 @@ pub enum Settlement {
 }
 
 impl State {
-    /// Returns the current owner's progress in recording its final sequence numbers for a
-    /// switchover.
-    #[must_use]
-    pub fn settlement(&self) -> Settlement {
-        self.settlement
+    /// Gives a new owner its sequence numbers, in a state that does not use marks.
+    pub(crate) fn take_over_without_marks(&mut self, settlement: Settlement) {
+        self.children.update_all(match settlement {
+            Settlement::Complete => ChildRecord::resume_after_switchover,
+            _ => ChildRecord::take_over_at_horizon,
+        });
     }
 
     pub(crate) fn settle(
@@ -92,7 +67,7 @@ impl State {
         items: &[SettleItem],
         last: bool,
     ) -> Result<Vec<Effect>, Refusal> {
-        if items.len() > limits::SETTLE_ITEMS_MAX {
+        if items.len() > ITEMS_MAX {
             return Err(Refusal::TooLarge("the list of SAs in the switchover"));
         }
         if self.settlement == Settlement::Complete {
@@ -105,7 +80,7 @@ impl State {
             Settlement::Open => Settlement::Begun,
             other => other,
         };
-        Ok(if last { vec![Effect::Settled(self.settlement)] } else { Vec::new() })
+        Ok(Vec::new())
     }
 
     /// Records the final sequence numbers of one Child SA for a switchover, and returns `false` if
@@ -127,9 +102,9 @@ impl ChildRecord {
     fn can_have_stopped_at(&self, item: &SettleItem) -> bool {
         let edge = &item.edge;
         (self.outbound_start..=self.outbound_high).contains(&item.outbound_next)
-            && (self.edge.right_edge..=self.horizon).contains(&edge.right_edge)
+            && (self.inherited_window.right_edge..=self.inbound_high).contains(&edge.right_edge)
             && edge.is_well_formed()
-            && edge.unseen.first().is_none_or(|(first, _)| *first > self.floor)
+            && edge.unseen.first().is_none_or(|(first, _)| *first > self.ambiguous_up_to)
     }
 
     /// Lets a new active node continue with exactly the ESP sequence numbers at which the previous
@@ -137,24 +112,18 @@ impl ChildRecord {
     ///
     /// Unused numbers are allocated again, and topped up to the initial amount. The lower bound for
     /// inbound numbers is unchanged, because it stems from an earlier failover.
-    pub(crate) fn resume_after_switchover(&mut self) {
+    fn resume_after_switchover(&mut self) {
         if self.has_retired_keys() {
             return;
         }
         let esn = self.parameters.esn;
         if let Some(settled) = self.settled.take() {
             self.outbound_start = settled.outbound_next;
-            self.edge = settled.edge;
-            if mutated(Mutation::SettledOneBack) {
-                self.outbound_start = self.outbound_start.saturating_sub(1).max(1);
-            }
-            if mutated(Mutation::EdgeOneBack) {
-                self.edge.right_edge = self.edge.right_edge.saturating_sub(1);
-            }
+            self.inherited_window = settled.edge;
         }
         let high = numbers::begin_outbound(self.outbound_start, self.outbound_reserve, esn);
         self.outbound_high = self.outbound_high.max(high);
-        let horizon = numbers::begin_horizon(self.edge.right_edge, self.horizon_kind, esn);
-        self.horizon = self.horizon.max(horizon);
+        let horizon = self.horizon_kind.begin(self.inherited_window.right_edge, esn);
+        self.inbound_high = self.inbound_high.max(horizon);
     }
 }
