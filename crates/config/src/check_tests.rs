@@ -187,25 +187,7 @@ fn config_check_fails_on_a_shadowed_connection_and_warns_if_an_upgrade_changes_a
         "connection \"guests\" is never used: all its peers are assigned to connection \"admins\"",
     );
     let found = findings(&format!("{admins}{}", people("guests", "remote_id = \"guest\"")));
-    assert_found(&found, "warning", "below that level they get \"admins\"");
     assert!(!found.iter().any(|it| it.contains("is never used")), "{found:?}");
-}
-
-#[test]
-fn a_radius_connection_after_one_with_source_nat_gets_no_upgrade_warning() {
-    for source_nat in [false, true] {
-        let found = findings(&format!(
-            "{}[[pool]]\nname = 'p'\naddresses = ['10.9.0.0/24']\n\
-             [[connection]]\nname = 'people'\nauth = 'eap'\npool = 'p'\nsource_nat = {source_nat}\n\
-             [[connection]]\nname = 'staff'\nauth = 'radius'\npool = 'p'\n",
-            certificates()
-        ));
-        assert_eq!(
-            found.iter().any(|it| it.contains("feature level 15")),
-            !source_nat,
-            "{found:?}"
-        );
-    }
 }
 
 #[test]
@@ -220,11 +202,7 @@ fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() 
     let only = |proposal: &str| format!("ike_proposals = [\"{proposal}\"]\n");
     let (gcm, cbc) = (only("aes256gcm16-prfsha256-ecp256"), only("aes256-sha256-ecp256"));
     for (a, b, expected) in [
-        (
-            key("one"),
-            String::new(),
-            Some(("\"a\": from feature level 15 on", "certificate of connection \"b\"")),
-        ),
+        (key("one"), String::new(), Some(("\"a\": clients", "certificate of connection \"b\""))),
         (String::new(), key("one"), Some(("\"b\": clients", "certificate of connection \"a\""))),
         (common.to_owned(), key("one"), Some(("\"b\"", "the gateway at 198.51.100.100, because"))),
         (String::new(), key("one") + common, Some(("\"b\"", "the gateway, because"))),
@@ -272,22 +250,9 @@ fn ike_identities_in_other_products_notation_are_parsed_or_fail_config_check() {
 fn a_remote_id_that_admits_every_peer_gets_a_warning() {
     for id in ["%any", "*"] {
         let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
-        assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
+        assert_found(&findings(&more), "warning", "admits every peer that authenticates");
         let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
-        let previous = &config.expect_traffic().connections[0].previous_remote_id;
-        assert_eq!(*previous, Some(Identity::Fqdn(id.to_owned())));
-    }
-}
-
-#[test]
-fn config_check_warns_of_a_remote_id_that_older_cluster_feature_levels_parse_differently() {
-    for (id, is_reported) in
-        [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
-    {
-        let found =
-            findings(&site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}")));
-        let fits = |it: &String| it.contains("below that level it is compared literally");
-        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
+        assert_eq!(config.expect_traffic().connections[0].remote_identity, None);
     }
 }
 

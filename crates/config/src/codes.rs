@@ -56,8 +56,6 @@ holdfast_api::finding_codes! {
         RemoteIdMissing = "remote_id_missing";
         /// A user name may match in the wrong Windows domain.
         IdentityDomain = "identity_domain";
-        /// A peer gets another connection until an upgrade from an early release is finished.
-        LevelChangesLogin = "level_changes_login";
         /// The options of a connection prevent its tunnel.
         ConnectionUnusable = "connection_unusable";
         /// Another connection gets all peers of a connection.

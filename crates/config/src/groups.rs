@@ -67,7 +67,6 @@ pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
             .get(options::connection::ALLOWED_SOURCES, not_empty(short_list(source)))
             .value,
         disconnect_at_expiry: s.flag(options::connection::DISCONNECT_AT_EXPIRY),
-        awaited_level: None,
     }
 }
 
@@ -297,7 +296,6 @@ mod tests {
                 [SERVER, &connection("a", "radius", first), &connection("b", "radius", second)]
                     .concat();
             assert_eq!(is_reported(&more, "is never used"), is_shadowed, "{first} and {second}");
-            assert!(!is_reported(&more, "feature level 15"), "{first} and {second}");
         }
     }
 

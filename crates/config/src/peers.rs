@@ -4,9 +4,7 @@ use super::Traffic;
 use super::read::{At, Problems, Section, text};
 use crate::Check;
 use holdfast_eap::normal_name;
-use holdfast_ike::{
-    Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, shadowed_connections,
-};
+use holdfast_ike::{Identity, LocalAuth, RemoteAuth, shadowed_connections};
 use holdfast_member::Connection;
 use holdfast_options::daemon::connection as options;
 use std::cell::LazyCell;
@@ -28,35 +26,19 @@ const PREFIXES: [&str; 10] = [
     "uri",
 ];
 
-/// Parses a connection's `remote_id`. Returns the IKE identity, and also the identity that a
-/// cluster below feature level 15 takes the same text for, if that differs.
-pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identity>) {
-    let Some(At { value, offset }) = s.optional(options::REMOTE_ID, text) else {
-        return (None, None);
-    };
-    let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
-    match &meanings {
-        (None, _) => s.problems().warn(
+/// Parses a connection's `remote_id`. Returns `None` if the connection admits every identity.
+pub(super) fn remote_id(s: &Section<'_, '_>) -> Option<Identity> {
+    let At { value, offset } = s.optional(options::REMOTE_ID, text)?;
+    let identity = Identity::parse_remote(&value);
+    if identity.is_none() {
+        s.problems().warn(
             Check::IdentityOpen,
             offset,
-            "this remote_id matches any identity, so the connection admits every peer that authenticates; in \
-             earlier releases it admitted nobody",
+            "this remote_id matches any identity, so the connection admits every peer that authenticates",
             "remove remote_id if that is intended, or set it to the peer's identity",
-        ),
-        // A peer that logs in below level 15 can lose its access.
-        (Some(identity), Some(previous)) if !identity.matches(previous) => s.problems().warn(
-            Check::LevelChangesLogin,
-            offset,
-            format!(
-                "remote_id {value:?} means the identity {identity} when the cluster is at feature level 15 or \
-                 higher; below that level it is compared literally, as plain text, so an upgrade can lock out the \
-                 peer"
-            ),
-            "if the cluster is still below feature level 15, check which identity the peer sends before you upgrade",
-        ),
-        _ => {}
+        );
     }
-    meanings
+    identity
 }
 
 /// Reports configured IKE peers that could be mistaken for each other, or that cannot get the
@@ -141,8 +123,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     }
 }
 
-/// Reports configured connections that no IKE peer can match, and peers that will match a different
-/// connection once the cluster reaches feature level 15.
+/// Reports configured connections that no IKE peer can match.
 fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let connections = &config.connections;
     let pair = |own: usize, other: usize| {
@@ -156,21 +137,6 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
         );
         let remedy = "give one of the two connections its own remote_id, groups, key, CA or common address, or remove one";
         problems.connection_fault(Check::ConnectionShadowed, name, offset, what, remedy);
-    }
-    for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
-        // A connection with source NAT, such as that of `holdfast init`, admits no peers below
-        // level 15, so an upgrade takes none away from it.
-        if connections.get(previous).is_some_and(|it| it.source_nat.is_on()) {
-            continue;
-        }
-        let Some((name, previous, offset)) = pair(connection, previous) else { continue };
-        let what = format!(
-            "peers that match connection {name:?} are assigned to it only at cluster feature level 15 or higher, \
-             where the most specific match wins; below that level they get {previous:?}, which is earlier in the \
-             file"
-        );
-        let remedy = "if the cluster is still below feature level 15, check that this is intended before you upgrade";
-        problems.warn(Check::LevelChangesLogin, offset, what, remedy);
     }
 }
 
@@ -202,11 +168,9 @@ fn check_eap_gateway_auth(connections: &[Connection], places: &[usize], problems
         // clients.
         let mut before =
             ranked.iter().take_while(|(it, _)| !(is_same(it) && is_at_all(it) && allows_all(it)));
-        let Some((winner, place)) = before.find(|(it, _)| !is_same(it) && competes(it)) else {
+        let Some((winner, _)) = before.find(|(it, _)| !is_same(it) && competes(it)) else {
             continue;
         };
-        // Below level 15 the first connection in the file wins.
-        let level = if offset < *place { "from feature level 15 on, " } else { "" };
         let address = winner.common.filter(|_| !is_at_all(winner));
         let address = address.map(|it| format!(" at {it}")).unwrap_or_default();
         let algorithms = if allows_all(winner) {
@@ -215,7 +179,7 @@ fn check_eap_gateway_auth(connections: &[Connection], places: &[usize], problems
             " if they use IKE algorithms that both connections allow"
         };
         let what = format!(
-            "connection {:?}: {level}clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
+            "connection {:?}: clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
              because the gateway must authenticate itself before it knows the EAP user, and therefore uses the {} of \
              connection {:?}, which matches the same clients",
             connection.name,

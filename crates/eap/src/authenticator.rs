@@ -53,10 +53,6 @@ pub enum Offer {
 /// The rule that decides whether the gateway or a RADIUS server authenticates a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Routing {
-    /// The configured EAP methods alone decide whether a login is relayed to RADIUS, and every name
-    /// that a RADIUS server accepts counts as authenticated. Members running older releases can
-    /// continue only EAP conversations that use this rule.
-    ByMethod,
     /// The configured EAP methods decide whether a login is relayed to RADIUS, but a local user who
     /// declines MSCHAPv2 is never relayed.
     LocalFirst,
@@ -255,7 +251,7 @@ impl Authenticator {
         let new = Self {
             offer,
             other: None,
-            routing: Routing::ByMethod,
+            routing: Routing::LocalFirst,
             server_failure: None,
             default_identity: default_identity.to_owned(),
             claimed: String::new(),
@@ -275,7 +271,7 @@ impl Authenticator {
     }
 
     /// Sets the rule that decides whether the gateway or a RADIUS server authenticates the peer.
-    /// The default is [`Routing::ByMethod`].
+    /// The default is [`Routing::LocalFirst`].
     #[must_use]
     pub fn with_routing(self, routing: Routing) -> Self {
         Self { routing, ..self }
@@ -403,9 +399,8 @@ impl Authenticator {
                 let proof = match &self.stage {
                     Stage::Certificate { is_begun: true } => Proof::Certificate,
                     Stage::Relayed(relay @ Relay { conversation: Some(_), .. }) => {
-                        terms.is_name_unproven |= self.routing != Routing::ByMethod
-                            && !is_trusted
-                            && !relay.proves_name(&self.claimed, user_name.as_deref());
+                        terms.is_name_unproven |=
+                            !is_trusted && !relay.proves_name(&self.claimed, user_name.as_deref());
                         user_name = user_name.map(|name| relay.accepted_name(&self.claimed, name));
                         Proof::Server
                     }
@@ -484,7 +479,7 @@ impl Authenticator {
             return self.begin_method(random);
         }
         if [Some(self.offer), other].contains(&Some(Offer::PasswordsOrRelay))
-            && (self.routing == Routing::ByMethod || users(&self.claimed).is_none())
+            && users(&self.claimed).is_none()
         {
             return self.relay(random);
         }

@@ -71,7 +71,6 @@ pub use authenticator::{
 pub use mschapv2::PasswordHash;
 pub use name::{UserName, UserNames, normal_name};
 pub use rate_limit::LoginRateLimiter;
-pub use state::SuccessFormat;
 pub use tls::{Received, TlsFragments};
 
 /// An error from the EAP authenticator or the RADIUS client.

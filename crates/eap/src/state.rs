@@ -25,8 +25,7 @@ const VERSION_4: u8 = 4;
 const SERVER_FAILURES: [Option<Failure>; 4] =
     [None, Some(Failure::Rejected), Some(Failure::NoAnswer), Some(Failure::InvalidAnswer)];
 /// All combinations of the EAP methods offered first and as a fallback, indexed by their serialized
-/// numbers. Members of older releases that know only the first three cannot be configured with any
-/// other combination.
+/// numbers.
 const OFFERS: [(Offer, Option<Offer>); 9] = [
     (Offer::Passwords, None),
     (Offer::PasswordsOrRelay, None),
@@ -42,39 +41,18 @@ const OFFERS: [(Offer, Option<Offer>); 9] = [
 /// and leaves copies of keys in memory.
 const CAPACITY: usize = 2_048;
 
-/// The newest format of a saved [`Success`] that every cluster member can read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SuccessFormat {
-    /// The original format of a saved EAP login result: the name, the MSK, the addresses, the
-    /// session timeout and the Class attributes.
-    Basic,
-    /// The second format of a saved EAP login result, which adds the authentication method and the
-    /// other RADIUS authorization attributes.
-    Accounts,
-    /// The third format of a saved EAP login result, which adds [`Authorization::is_name_unproven`]
-    /// and [`Authorization::certificate_path`].
-    Evidence,
-    /// The fourth format of a saved EAP login result, which adds [`Authorization::groups`].
-    Groups,
-}
-
 impl Authenticator {
-    /// Serializes the EAP conversation, including its keys. Older cluster members can read it if it
-    /// has [`Routing::ByMethod`].
+    /// Serializes the EAP conversation, including its keys.
     #[must_use]
     pub fn save(&self) -> SecretBytes {
         let mut out = Vec::with_capacity(CAPACITY);
         let offer = OFFERS.iter().position(|known| *known == (self.offer, self.other));
         // `with_fallback` is never called with a combination that is missing from `OFFERS`.
         let offer = offer.and_then(|number| u8::try_from(number).ok()).unwrap_or(u8::MAX);
-        let is_routed = self.routing != Routing::ByMethod;
-        let version = if is_routed { VERSION_2 } else { VERSION };
-        out.extend([version, offer, self.identifier, self.rounds]);
-        if is_routed {
-            let failure = (0..).zip(SERVER_FAILURES).find(|(_, it)| *it == self.server_failure);
-            out.push(u8::from(self.routing == Routing::ServerFirst));
-            out.push(failure.map_or(0, |(number, _)| number));
-        }
+        out.extend([VERSION_2, offer, self.identifier, self.rounds]);
+        let failure = (0..).zip(SERVER_FAILURES).find(|(_, it)| *it == self.server_failure);
+        out.push(u8::from(self.routing == Routing::ServerFirst));
+        out.push(failure.map_or(0, |(number, _)| number));
         put(&mut out, self.default_identity.as_bytes());
         put(&mut out, self.claimed.as_bytes());
         match &self.stage {
@@ -93,12 +71,10 @@ impl Authenticator {
                 let Conversation { server, state } = relay.conversation.clone().unwrap_or_default();
                 out.extend([3, server]);
                 put(&mut out, &state);
-                if is_routed {
-                    out.push(relay.method);
-                    put_optional(&mut out, relay.challenge);
-                    let flags = [relay.is_password_wrong, relay.has_method, relay.has_claimed_name];
-                    out.extend(flags.map(u8::from));
-                }
+                out.push(relay.method);
+                put_optional(&mut out, relay.challenge);
+                let flags = [relay.is_password_wrong, relay.has_method, relay.has_claimed_name];
+                out.extend(flags.map(u8::from));
             }
             Stage::Certificate { is_begun } => out.extend([4, u8::from(*is_begun)]),
         }
@@ -115,10 +91,9 @@ impl Authenticator {
 }
 
 impl Success {
-    /// Serializes the login result for the next owner (active node). Omits the fields that the
-    /// format `known`, which all cluster members can read, does not have.
+    /// Serializes the login result for the next owner (active node).
     #[must_use]
-    pub fn save(&self, known: SuccessFormat) -> SecretBytes {
+    pub fn save(&self) -> SecretBytes {
         let names: usize = self.terms.groups.iter().map(|name| name.len() + 2).sum();
         let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len() + names);
         let Authorization {
@@ -134,40 +109,28 @@ impl Success {
             certificate_path,
             trusts_user_name: _,
         } = &self.terms;
-        let version = match (self.proof, known) {
-            (Proof::Password, _) | (Proof::Server, SuccessFormat::Basic) => VERSION,
-            (_, SuccessFormat::Groups) => VERSION_4,
-            (_, SuccessFormat::Evidence) => VERSION_3,
-            // Members that cannot read this version cannot be configured for EAP-TLS.
-            _ => VERSION_2,
-        };
-        out.push(version);
+        out.push(VERSION_4);
+
         put(&mut out, &self.packet);
         put(&mut out, self.identity.as_bytes());
         put(&mut out, self.msk.as_bytes());
         put_optional(&mut out, address.map(|address| address.octets()));
         put_optional(&mut out, address_v6.map(|address| address.octets()));
         put_optional(&mut out, session_timeout_s.map(u32::to_be_bytes));
-        if version >= VERSION_2 {
-            out.push(match self.proof {
-                Proof::Password => 0,
-                Proof::Certificate => 1,
-                Proof::Server => 2,
-            });
-            put_optional(&mut out, idle_timeout_s.map(u32::to_be_bytes));
-            put_optional(&mut out, interim_s.map(u32::to_be_bytes));
-            let addresses = dns.iter().map(ToString::to_string).collect::<Vec<_>>();
-            put(&mut out, addresses.join(" ").as_bytes());
-        }
-        if version >= VERSION_3 {
-            out.push(u8::from(*is_name_unproven));
-            out.extend(u32::try_from(certificate_path.len()).unwrap_or(u32::MAX).to_be_bytes());
-            out.extend(certificate_path);
-        }
-        if version >= VERSION_4 {
-            out.extend(u16::try_from(groups.len()).unwrap_or(u16::MAX).to_be_bytes());
-            groups.iter().for_each(|name| put(&mut out, name.as_bytes()));
-        }
+        out.push(match self.proof {
+            Proof::Password => 0,
+            Proof::Certificate => 1,
+            Proof::Server => 2,
+        });
+        put_optional(&mut out, idle_timeout_s.map(u32::to_be_bytes));
+        put_optional(&mut out, interim_s.map(u32::to_be_bytes));
+        let addresses = dns.iter().map(ToString::to_string).collect::<Vec<_>>();
+        put(&mut out, addresses.join(" ").as_bytes());
+        out.push(u8::from(*is_name_unproven));
+        out.extend(u32::try_from(certificate_path.len()).unwrap_or(u32::MAX).to_be_bytes());
+        out.extend(certificate_path);
+        out.extend(u16::try_from(groups.len()).unwrap_or(u16::MAX).to_be_bytes());
+        groups.iter().for_each(|name| put(&mut out, name.as_bytes()));
         for class in class {
             put(&mut out, class);
         }
@@ -248,7 +211,7 @@ fn read(saved: &[u8]) -> Result<Authenticator, EapError> {
     };
     let (offer, other) = OFFERS.get(usize::from(reader.u8()?)).copied().ok_or(EapError::State)?;
     let (identifier, rounds) = (reader.u8()?, reader.u8()?);
-    let (mut routing, mut server_failure) = (Routing::ByMethod, None);
+    let (mut routing, mut server_failure) = (Routing::LocalFirst, None);
     if is_routed {
         routing = if reader.u8()? == 0 { Routing::LocalFirst } else { Routing::ServerFirst };
         server_failure = *SERVER_FAILURES.get(usize::from(reader.u8()?)).ok_or(EapError::State)?;

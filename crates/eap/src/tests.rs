@@ -212,10 +212,8 @@ fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
     assert_eq!(refused, Reply::Failure { packet: vec![4, 2, 0, 4], reason });
     let Reply::Success(success) = ours.handle_answer(accept()) else { panic!("refused") };
     assert!(success.proof == Proof::Certificate && success.identity == "eve@office");
-    for known in [SuccessFormat::Basic, SuccessFormat::Accounts, SuccessFormat::Evidence] {
-        let saved = success.save(known);
-        assert_eq!(Success::restore(saved.as_bytes()).as_ref(), Ok(&*success));
-    }
+    let saved = success.save();
+    assert_eq!(Success::restore(saved.as_bytes()).as_ref(), Ok(&*success));
 }
 
 #[test]
@@ -248,7 +246,7 @@ fn eap_nak_switches_to_the_requested_method_only_if_it_is_offered() {
 }
 
 #[test]
-fn eap_login_result_serialized_in_an_older_format_omits_the_newer_fields() {
+fn eap_login_result_is_restored_from_every_released_format() {
     let terms = Authorization {
         idle_timeout_s: Some(60),
         session_timeout_s: Some(9),
@@ -272,17 +270,36 @@ fn eap_login_result_serialized_in_an_older_format_omits_the_newer_fields() {
         ..success.terms.clone()
     };
     let full = Success { terms, ..success.clone() };
-    let restored = |known| Success::restore(full.save(known).as_bytes()).unwrap();
-    assert_eq!(restored(SuccessFormat::Evidence), full);
     let mut member = full.clone();
     member.terms.groups = vec!["admins".into(), "Domain Users".into()];
-    assert_eq!(member.save(SuccessFormat::Evidence), full.save(SuccessFormat::Evidence));
-    assert_eq!(Success::restore(member.save(SuccessFormat::Groups).as_bytes()), Ok(member));
-    assert_eq!(full.save(SuccessFormat::Accounts).as_bytes()[0], 2);
-    assert_eq!(restored(SuccessFormat::Accounts), success);
+    assert_eq!(Success::restore(member.save().as_bytes()), Ok(member));
+
+    // Each version inserts its fields before the Class attributes.
+    let basic = [
+        &[0, 4, 3, 1, 0, 4, 0, 3][..],
+        b"eve",
+        &[0, 64],
+        &[7; 64],
+        &[0, 0, 0, 0, 0, 4, 0, 0, 0, 9],
+    ]
+    .concat();
+    let accounts = [&[2, 0, 4, 0, 0, 0, 60, 0, 0, 0, 9][..], b"10.0.0.53"].concat();
+    let evidence = [&[1][..], &70_000_u32.to_be_bytes(), &full.terms.certificate_path].concat();
+    let fields = [basic, accounts, evidence];
+    let restored = |version: u8| {
+        let known = fields[..usize::from(version)].concat();
+        Success::restore(&[&[version][..], &known, &[0, 1, b'a']].concat()).unwrap()
+    };
+    assert_eq!(restored(3), full);
+    assert_eq!(restored(2), success);
     let terms = Authorization { idle_timeout_s: None, dns: Vec::new(), ..success.terms };
-    let known = SuccessFormat::Basic;
-    assert_eq!((full.save(known).as_bytes()[0], restored(known).terms), (1, terms));
+    assert_eq!(restored(1).terms, terms);
+}
+
+#[test]
+fn eap_conversation_is_restored_from_the_first_format() {
+    let (ours, _) = Authenticator::begin(Offer::PasswordsOrRelay, "a", 7);
+    assert_eq!(Authenticator::restore(&[1, 1, 7, 1, 0, 1, b'a', 0, 0, 0]), Ok(ours));
 }
 
 #[test]
@@ -381,7 +398,7 @@ fn log_in(
             other => panic!("{other:?}"),
         }
         let restored = Authenticator::restore(ours.save().as_bytes()).unwrap();
-        assert!(ours.routing == Routing::ByMethod || restored == ours, "{restored:?}, {ours:?}");
+        assert_eq!(restored, ours);
         ours = restored;
     }
     panic!("the conversation does not end");
@@ -411,7 +428,6 @@ fn every_offered_eap_method_succeeds_and_is_reported_as_the_method_used() {
         for (peer, wanted) in [(user, by_password), (with_certificate("eve"), by_certificate)] {
             let (ours, request) = Authenticator::begin(offer, "", 0);
             let ours = ours.with_fallback(other);
-            assert_eq!(ours.save().as_bytes()[0], 1, "older members can read it");
             let outcome = log_in((ours, request), peer, None, &Authorization::default());
             assert_eq!(outcome.map(|success| success.proof), wanted, "{offer:?}, {other:?}");
         }

@@ -17,7 +17,7 @@ pub(crate) fn eap(bytes: &[u8]) {
         (certificates, None),
         (certificates, Some(passwords)),
     ];
-    let routings = [Routing::ByMethod, Routing::LocalFirst, Routing::ServerFirst];
+    let routings = [Routing::LocalFirst, Routing::ServerFirst];
     let choice = input.below(offers.len() * routings.len());
     let ((offer, other), routing) =
         (offers[choice % offers.len()], routings[choice / offers.len()]);
@@ -53,8 +53,7 @@ pub(crate) fn eap(bytes: &[u8]) {
         } else if let Reply::Ask(_) = reply {
             let eap = input.vary(&[1, flags, 0, 6, 25, 0x20]);
             let challenge = Answer::Challenge { eap, conversation: Conversation::default() };
-            // The format that `ByMethod` saves for older members omits the state of a relayed method.
-            let rejects = input.one_in(4) || routing == Routing::ByMethod;
+            let rejects = input.one_in(4);
             reply = ours.handle_answer(if rejects { Answer::Reject } else { challenge });
         }
         match reply {

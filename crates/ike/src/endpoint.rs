@@ -40,7 +40,7 @@ use crate::exchanges::initiate::Initiator;
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::SyncSupport;
-use crate::persist::record::{self, RecordFormat};
+use crate::persist::record;
 use crate::policy::config::IkeConfig;
 use crate::sa::half_open::HalfOpenTable;
 use crate::sa::{Fate, IkeSa, SaTable};
@@ -95,7 +95,7 @@ pub struct IkeSaSummary {
     /// after a failover.
     pub sync: SyncSupport,
     /// The last second, in Unix time, in which the peer's certificate path is valid. `None` if the
-    /// peer has no certificate, or logged in below cluster level 17.
+    /// peer has no certificate, or an early release did not record it.
     pub certificate_expiry_unix_s: Option<u64>,
     /// The algorithms of the IKE SA.
     pub suite: crate::IkeSuite,
@@ -320,30 +320,19 @@ impl Ike {
         }
         for spi in step.dirty {
             if let Some(sa) = self.sas.by_spi.get(&spi) {
-                // Older formats cannot express that the peer's Message ID is unknown, so keep the
-                // stored record until it is found.
-                if sa.recovery.is_lost() && self.settings.record_format < RecordFormat::Seventh {
-                    continue;
-                }
                 sessions.extend(sa.session_fact(&self.settings).map(|fact| (spi, fact)));
                 let connection = sa.authenticated.connection().to_owned();
-                let state = record::encode(now, sa, self.settings.record_format);
+                let state = record::encode(now, sa);
                 self.sas.charge_account(&self.settings, spi, state.as_bytes().len());
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(begun) = self.initiator.by_spi.get(&spi)
                 && let Some(state) = record::encode_initiation(begun)
             {
-                // Earlier releases would continue an abandoned attempt.
-                if begun.given_up && self.settings.record_format <= RecordFormat::Groups {
-                    changes.push(Change::DeleteIkeSa { spi });
-                    continue;
-                }
                 let connection = begun.params.connection.clone();
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(half_open) = self.responder.half_open.get(spi)
                 && let common = self.settings.config.address_towards(half_open.remote.ip())
-                && let Some((connection, state)) =
-                    record::encode_eap_login(now, half_open, common, self.settings.record_format)
+                && let Some((connection, state)) = record::encode_eap_login(now, half_open, common)
             {
                 changes.push(Change::PutIkeSa { spi, connection, state });
             }

@@ -113,13 +113,10 @@ pub use overload::accounts::SLOT_SIZE;
 pub use overload::fairness::{FairQueue, FairTable, Source};
 pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{full_identity_of, has_replaced_key, identity_of, user_of};
-pub use persist::record::{
-    RecordFormat, is_being_deleted, is_child_being_deleted, is_unresponsive,
-};
+pub use persist::record::{is_being_deleted, is_child_being_deleted, is_unresponsive};
 pub use policy::access::{
-    AccessPolicy, Admission, Forecast, Groups, LoginChange, LoginRules, Overlap, OverlapKind,
-    Party, Ppk, Reassignment, Verdict, changed_by_level, normal_group, overlaps_of_restricted,
-    shadowed_connections,
+    AccessPolicy, Admission, Forecast, Groups, LoginChange, Overlap, OverlapKind, Party, Ppk,
+    Verdict, normal_group, overlaps_of_restricted, shadowed_connections,
 };
 pub use policy::adaptation::{Outlook, Terms};
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};

@@ -19,6 +19,7 @@ mod diagnoses;
 mod domains;
 mod dpd;
 mod eap;
+mod early_records;
 mod flows;
 mod groups;
 mod hostile;
@@ -134,13 +135,4 @@ fn assert_agreement(pair: &mut Pair) {
 fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
     items.sort();
     items
-}
-
-impl crate::Ike {
-    /// Uses a record format together with the login rules of the release that introduced it.
-    fn act_as_release_with(&mut self, format: crate::RecordFormat) {
-        use crate::LoginRules::{Current, Legacy};
-        self.set_record_format(format);
-        self.set_login_rules(if format < crate::RecordFormat::Logins { Legacy } else { Current });
-    }
 }

@@ -12,7 +12,8 @@
 
 use holdfast_eap::{Account, Offer};
 use holdfast_ike::{
-    Change, Connection, Datagram, Identity, Ike, IkeConfig, IkeSpi, RemoteAuth, SyncSupport,
+    Change, Connection, Datagram, Identity, Ike, IkeConfig, IkeSpi, PreparedConnections,
+    RemoteAuth, SyncSupport, Verdict, has_replaced_key,
 };
 use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
 use holdfast_packet::Nanos;
@@ -68,15 +69,19 @@ impl Golden {
         gateway
     }
 
+    fn next_message(&self) -> Datagram {
+        let local_port = self.number("port").try_into().expect("a port has 16 bits");
+        let (remote, payload) = (SocketAddr::new(PEER.into(), local_port), self.bytes("message"));
+        Datagram { local: None, local_port, remote, payload }
+    }
+
     /// Delivers the peer's next message, and returns the Child SA that the gateway then records
     /// after checking that it has the peer's keys. The gateway accepts the message only if it has
     /// restored the SPIs, the keys and the Message IDs of the IKE SA.
     ///
     /// For an established IKE SA, the message rekeys it, which moves its Child SA.
     fn continue_with_peer(&self, gateway: &mut Ike) -> ChildSaParameters {
-        let local_port = self.number("port").try_into().expect("a port has 16 bits");
-        let (remote, payload) = (SocketAddr::new(PEER.into(), local_port), self.bytes("message"));
-        gateway.handle_datagram(NOW, &Datagram { local: None, local_port, remote, payload });
+        gateway.handle_datagram(NOW, &self.next_message());
         let mut changes = std::iter::from_fn(|| gateway.poll_ready()).flat_map(|it| it.changes);
         let child = changes.find_map(|change| match change {
             Change::PutChildSa { parameters, .. } => Some(*parameters),
@@ -132,6 +137,104 @@ fn ike_sa_record_of_version_7_keeps_the_pool_address() {
     assert_eq!(gateway.sas().next().unwrap().lease, [IpAddr::from(address)]);
     let child = golden.continue_with_peer(&mut gateway);
     assert_eq!(child.selectors.remote, [TrafficSelector::host(address)]);
+}
+
+/// The record of an IKE SA that does not say what its peer proved.
+struct EarlyRecord {
+    spi: IkeSpi,
+    bytes: Vec<u8>,
+    has_fingerprint: bool,
+}
+
+impl EarlyRecord {
+    /// Returns each golden record, and the records of this release after the peer's rekey.
+    fn all() -> Vec<Self> {
+        let mut all = Vec::new();
+        for (version, golden) in [
+            (2, Golden(include_str!("golden/5a55c69-v2.txt"))),
+            (5, Golden(include_str!("golden/afe1ae7-v5.txt"))),
+            (6, Golden(include_str!("golden/afe1ae7-v6.txt"))),
+        ] {
+            let (spi, has_fingerprint) = (IkeSpi(golden.number("spi")), version >= 5);
+            all.push(Self { spi, bytes: golden.bytes("record"), has_fingerprint });
+
+            let mut gateway = golden.restore_established(version);
+            gateway.handle_datagram(NOW, &golden.next_message());
+            for change in std::iter::from_fn(|| gateway.poll_ready()).flat_map(|it| it.changes) {
+                if let Change::PutIkeSa { spi: new, state, .. } = change
+                    && new != spi
+                {
+                    assert_eq!(state.as_bytes()[..2], [0, 7]);
+                    all.push(Self { spi: new, bytes: state.as_bytes().to_vec(), has_fingerprint });
+                }
+            }
+        }
+        assert_eq!(all.len(), 6);
+        all
+    }
+
+    /// Returns the verdict after a change of the connection, on which the running owner and a later
+    /// owner must agree.
+    fn verdict(&self, change: fn(&mut Connection)) -> Verdict {
+        let mut changed = config();
+        change(&mut changed.connections[0]);
+        let [mut running, later] = [config(), changed.clone()].map(|config| {
+            let mut gateway = Ike::new(config, [1; 32]);
+            assert_eq!(gateway.restore(NOW, [(self.spi, &self.bytes[..])].into_iter()), []);
+            gateway
+        });
+
+        running.swap_connections(&mut PreparedConnections::new(changed.connections));
+        let verdict = running.review(self.spi);
+        assert_eq!(verdict == Verdict::Ends, later.review(self.spi) == Verdict::Ends);
+        verdict
+    }
+
+    /// Returns whether the SA ends if the log records that the change has withdrawn the key.
+    fn loses_key(&self, change: fn(&mut Connection)) -> bool {
+        let mut connection = config().connections.remove(0);
+        change(&mut connection);
+        has_replaced_key(self.spi, &self.bytes, &connection)
+    }
+}
+
+#[test]
+fn early_ike_sa_survives_its_adoption_and_unrelated_changes() {
+    for record in EarlyRecord::all() {
+        assert_eq!(record.verdict(|_| ()), Verdict::Stays);
+        assert_eq!(record.verdict(|it| it.child_lifetime_s = 600), Verdict::Stays);
+        let wildcard =
+            |it: &mut Connection| it.remote_identity = Identity::parse_remote("*@example.org");
+        assert_eq!(record.verdict(wildcard), Verdict::Stays);
+    }
+}
+
+#[test]
+fn early_ike_sa_ends_when_its_identity_or_its_key_is_withdrawn() {
+    let withdrawals: [fn(&mut Connection); 2] = [
+        |it| it.psk = b"a new key"[..].into(),
+        |it| it.remote_auth = RemoteAuth::Eap(Offer::Relay),
+    ];
+    for record in EarlyRecord::all() {
+        let other =
+            |it: &mut Connection| it.remote_identity = Identity::parse_remote("*@other.org");
+        assert_eq!(record.verdict(other), Verdict::Ends);
+
+        for withdraw in withdrawals {
+            assert!(record.loses_key(withdraw));
+            // A fingerprint shows the withdrawal even if the log has not recorded it.
+            assert_eq!(record.verdict(withdraw) == Verdict::Ends, record.has_fingerprint);
+        }
+    }
+}
+
+#[test]
+fn early_ike_sa_follows_a_renamed_connection_only_by_its_fingerprint() {
+    for record in EarlyRecord::all() {
+        let moves = Verdict::Moves("branch".to_owned());
+        let wanted = if record.has_fingerprint { moves } else { Verdict::Ends };
+        assert_eq!(record.verdict(|it| it.name = "branch".to_owned()), wanted);
+    }
 }
 
 /// Appends the optional fields 6 and 7 of feature level 17, as `docs/contributing/formats.md`

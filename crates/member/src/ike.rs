@@ -3,24 +3,21 @@
 //! This module enforces invariant 3 ("commit before send"): a datagram is sent only after the IKE
 //! step that produced it, and all earlier steps, have been applied.
 
-pub(crate) mod compat;
 pub(crate) mod outbox;
 pub(crate) mod refused_peers;
 
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::ike::compat::{login_rules, record_format, restrict_to_level};
 use crate::ike::outbox::Outbox;
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::networks::{Networks, frames};
-use crate::replacement::{NewConfig, Subscriber};
 use crate::sas::adoption::records_of;
 use crate::sas::session_log;
-use holdfast_cluster::{Command, level};
+use holdfast_cluster::Command;
 use holdfast_eap::radius::Answer;
-use holdfast_ike::{Datagram, Ike, JobResult, PreparedConnections, Source};
+use holdfast_ike::{Datagram, Ike, JobResult, Source};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
@@ -28,41 +25,13 @@ use std::net::SocketAddr;
 
 /// The IKE results (state changes and datagrams) that await replication or sending, and the list of
 /// refused peers. Only this module releases IKE datagrams.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Exchanges {
     outbox: Outbox,
-    /// The cluster feature level (which limits the features that members may use) for which the IKE
-    /// engine is currently configured.
-    level: u32,
-    /// The indexed IKE connections with all configured features, kept while IKE uses a copy without
-    /// those that the cluster's feature level forbids. A new cluster reaches the highest level at
-    /// once, and must not stall to index the connections again.
-    unrestricted: Option<PreparedConnections>,
     refused_peers: RefusedPeers,
 }
 
 impl Exchanges {
-    pub(crate) fn new() -> Self {
-        let (outbox, refused_peers) = (Outbox::default(), RefusedPeers::default());
-        Self { outbox, level: level::LEVEL, unrestricted: None, refused_peers }
-    }
-
-    /// Gives the IKE engine the configured connections, without the features that the cluster's
-    /// current feature level does not allow.
-    fn follow_level(&mut self, cx: &mut Context, ike: &mut Ike) {
-        let (before, level) = (std::mem::replace(&mut self.level, cx.level()), cx.level());
-        let kept = self.unrestricted.take_if(|_| level == level::LEVEL);
-        let mut connections = kept.unwrap_or_else(|| {
-            PreparedConnections::new(restrict_to_level(cx.config.connections(), level))
-        });
-        ike.swap_connections(&mut connections);
-        if before == level::LEVEL {
-            self.unrestricted = Some(connections);
-        } else {
-            cx.out.push(Output::Discard(Discarded::new("connections", connections)));
-        }
-    }
-
     /// Notes that this owner's log entry with IKE state changes was applied, or refused by every
     /// replica.
     pub(crate) fn applied(&mut self, id: ProposalId, refused: bool) {
@@ -120,17 +89,6 @@ impl Exchanges {
     }
 }
 
-impl Subscriber for Exchanges {
-    fn on_config_replaced(&mut self, cx: &mut Context, _: Nanos, new: &NewConfig<'_>) {
-        if let Some(outdated) = self.unrestricted.take() {
-            cx.out.push(Output::Discard(Discarded::new("connections", outdated)));
-        }
-        if new.level != cx.level() {
-            self.level = new.level;
-        }
-    }
-}
-
 impl Member {
     /// Has public-key operations for unauthenticated peers emitted as [`Output::RunJob`]. Otherwise
     /// they run within [`Self::handle`], and can take longer than a lease lasts.
@@ -171,7 +129,7 @@ impl Member {
         }
 
         let known = self.takes_logins() || self.ike.knows_sa_of(datagram);
-        if !known || waits_for_members(&self.cx, &self.ike, now, datagram) {
+        if !known {
             return;
         }
         let source = self.ike.source_of(datagram);
@@ -232,16 +190,6 @@ impl Member {
     /// Moves the IKE engine's results into the queue for commit and sending, and reloads IKE if it
     /// disagrees with the replicated records.
     pub(crate) fn run_ike(&mut self) {
-        if self.exchanges.level != self.cx.level() {
-            self.exchanges.follow_level(&mut self.cx, &mut self.ike);
-            self.ike.set_record_format(record_format(self.exchanges.level));
-            self.ike.set_login_rules(login_rules(self.exchanges.level));
-            self.give_addresses_to_ike();
-            // The rules of a higher level may end SAs, and that must not wait for the next
-            // takeover.
-            self.settings.begin_sweep();
-            self.tables.mark_changed();
-        }
         if !self.cx.is_owner() {
             return;
         }
@@ -284,7 +232,6 @@ impl Member {
                     self.exchanges.outbox.proposed(now, id, steps);
                     self.sas.proposed(id, records);
                 }
-                // This includes records that some member could not read yet. The peer retries.
                 Err(ProposeError::Codec(_) | ProposeError::BelowFloor) => {
                     self.exchanges.outbox.mark_stale()
                 }
@@ -344,13 +291,4 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
             });
         }
     }
-}
-
-/// Returns whether to drop a received IKE datagram because the SA that it would create has to wait
-/// for a higher cluster feature level. A member that cannot read the new SA's record would lose the
-/// SA, and the peer will retransmit.
-fn waits_for_members(cx: &Context, engine: &Ike, now: Nanos, datagram: &Datagram) -> bool {
-    (cx.level_may_rise(now) && !engine.knows_sa_of(datagram))
-        || (cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
-        || (cx.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
 }

@@ -126,7 +126,7 @@ impl Member {
         ike.set_clock(now, config.epoch_floor);
         let mut member = Self {
             ike,
-            exchanges: Exchanges::new(),
+            exchanges: Exchanges::default(),
             initiator: Initiator::new(now, &config, jitter_seed),
             disconnects: Disconnects::default(),
             sas: Sas::default(),
@@ -423,7 +423,6 @@ impl Member {
         let Self {
             cx,
             networks,
-            exchanges,
             initiator,
             targets,
             tables,
@@ -445,9 +444,10 @@ impl Member {
             steering: _,
             operations: _,
             history: _,
+            exchanges: _,
         } = self;
-        let subscribers: [&mut dyn Subscriber; 9] =
-            [networks, exchanges, initiator, targets, tables, nat, sas, succession, crls];
+        let subscribers: [&mut dyn Subscriber; 8] =
+            [networks, initiator, targets, tables, nat, sas, succession, crls];
         subscribers.into_iter().for_each(|subscriber| notice(subscriber, cx));
     }
 

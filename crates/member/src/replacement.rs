@@ -12,8 +12,6 @@ use std::sync::Arc;
 /// The facts about a new configuration that the [`Context`] does not have.
 pub(crate) struct NewConfig<'a> {
     pub(crate) revision: u64,
-    /// The feature level for which IKE's connections were prepared.
-    pub(crate) level: u32,
     pub(crate) digests: &'a PeerDigests,
     pub(crate) cas: &'a Arc<CaStore>,
     pub(crate) previous_services: &'a [ServiceConfig],

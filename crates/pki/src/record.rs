@@ -139,12 +139,6 @@ impl CertificatePath {
         self.holder.as_ref()
     }
 
-    /// Removes the peer's names and the expiry (the [`Holder`]) from this certificate path, so that
-    /// the path is serialized in format version 1, which older releases can read.
-    pub fn forget_holder(&mut self) {
-        self.holder = None;
-    }
-
     /// Records that an EAP-TLS user is known by this certificate subject. Returns `None` if the
     /// subject is too long to be stored.
     pub(crate) fn with_subject(self, subject: DistinguishedName) -> Option<Self> {

@@ -291,6 +291,16 @@ impl CaStore {
                     .any(|crl| crl.hint.agrees_with(&link.hint))
     }
 
+    /// Returns the current CRLs, without those of the keys for which `is_ignored` holds.
+    pub(crate) fn crls_except(
+        &self,
+        is_ignored: impl Fn(&KeyHash) -> bool,
+    ) -> impl Iterator<Item = &Arc<Crl>> {
+        let signed = self.bound.iter().chain(&self.of_points);
+        let wanted = signed.filter(move |(key, _)| !is_ignored(key));
+        wanted.flat_map(|(_, crls)| crls).chain(&self.current_unbound)
+    }
+
     /// Returns whether a configured CA has this key.
     pub(crate) fn has_key(&self, key: &KeyHash) -> bool {
         self.bound.contains_key(key)

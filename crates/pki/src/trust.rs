@@ -178,6 +178,22 @@ impl Trust {
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
 
+    /// Returns whether any path to a trusted CA may pass through a revoked certificate. Only the CRLs
+    /// of other root CAs are known to concern none.
+    #[must_use]
+    pub fn has_revocations(&self) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.has_revocations();
+        }
+
+        let is_other_root = |key: &KeyHash| {
+            let mut roots = self.store.cas.iter().filter(|ca| ca.link.is_none());
+            !self.keys.contains(key) && roots.any(|ca| ca.certificate.key_hash == *key)
+        };
+        self.cas().any(|ca| ca.is_revoked)
+            || self.store.crls_except(is_other_root).any(|crl| !crl.revoked.is_empty())
+    }
+
     /// Returns, for each trusted CA, the path that a certificate from that CA would have. The paths
     /// are not verified, and only serve to preview a configuration.
     pub fn sample_paths(&self) -> impl Iterator<Item = CertificatePath> {

@@ -41,7 +41,7 @@ fn identity(warning: &Warning) -> (Check, Option<&String>, &str) {
 /// Converts a result of the checker, unless the daemon knows better than a file can.
 #[must_use]
 pub fn finding_of(warning: &Warning) -> Option<Finding> {
-    if matches!(warning.code, Check::LevelChangesLogin | Check::MemberList) {
+    if warning.code == Check::MemberList {
         return None;
     }
 

@@ -246,9 +246,6 @@ problems! {
     CrlPointsExceeded = crl_points_exceeded(ca, limit) about ca:
         "the certificates of CA {ca} name more than {limit} CRL distribution points, so some revoked certificates can log in",
         "set crl_url in the [[ca]] section to the URLs of the CA's complete CRLs, or give each issuing CA a section of its own";
-    ConnectionsNeedLevel = connections_need_level(connections, names, needed, level):
-        "the peers of {connections} ({names}) are refused until the cluster is at feature level {needed}; it is at level {level}",
-        "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files";
     ChildSaMissing = child_sa_missing(connection, lack) about connection:
         "connection {connection} has {lack}",
         "see `holdfast connection list`; check that the peer is reachable, and compare its subnets and proposals with the connection's";

@@ -71,7 +71,7 @@ pub(super) fn connection(
     if let Some(At { value, offset }) = &local_id {
         crate::peers::check_local_ids(std::slice::from_ref(value), *offset, s.problems());
     }
-    let (remote_identity, previous_remote_id) = crate::peers::remote_id(&s);
+    let remote_identity = crate::peers::remote_id(&s);
     let admission = crate::groups::admission(&s);
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
@@ -143,7 +143,6 @@ pub(super) fn connection(
         disabled,
         local_identity: local_id.map(|at| at.value),
         remote_identity,
-        previous_remote_id,
         default_domain: None,
         local_auth,
         remote_auth,

@@ -305,8 +305,7 @@ pub(super) fn sections(
             sections.push(section);
         }
     }
-    // Below feature level 15 a peer gets the first section that matches, so sections without
-    // `remote_id` come last.
+    // Sections without `remote_id` come last, in the order in which they are tried.
     sections.sort_by_key(|section| section.is_usable() && section.remote.is_none());
     finish(&mut sections);
     Ok(sections)

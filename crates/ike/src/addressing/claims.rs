@@ -357,7 +357,7 @@ impl Settings {
         let shares = |other: &Connection| {
             other.name != connection.name && other.shares_proof_with(connection)
         };
-        let remote_id = connection.remote_id(self.login_rules);
+        let remote_id = connection.remote_identity.as_ref();
         let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
         !connection.peer_uses_psk() || is_for_one && !self.with_a_key_of(connection).any(shares)
     }

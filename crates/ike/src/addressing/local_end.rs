@@ -27,8 +27,6 @@ pub struct LocalAddresses {
     pub own: Option<Ipv4Addr>,
     /// The additional common addresses, whose SAs do not move.
     pub separate: Vec<IpAddr>,
-    /// Whether every member can apply a Child SA's new local address. Otherwise the SA is rekeyed.
-    pub redirects_children: bool,
     /// Whether the network may drop plain ESP, so that IPv4 peers have to encapsulate it in UDP.
     pub forces_udp: bool,
 }
@@ -53,12 +51,6 @@ impl Settings {
     /// Returns whether an SA can move between two local addresses without its peer's knowledge.
     pub(crate) fn are_interchangeable(&self, ends: [IpAddr; 2]) -> bool {
         self.local_addresses.as_ref().is_some_and(|it| it.are_interchangeable(ends))
-    }
-
-    /// Returns whether a Child SA can move between two local addresses without a rekey.
-    pub(crate) fn redirects_between(&self, ends: [IpAddr; 2]) -> bool {
-        self.are_interchangeable(ends)
-            && self.local_addresses.as_ref().is_some_and(|it| it.redirects_children)
     }
 }
 

@@ -16,7 +16,6 @@ use crate::Datagram;
 use crate::addressing::nat::{Nat, address_bytes, nat_hash};
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::context::{SaContext, Settings};
-use crate::persist::record::RecordFormat;
 use crate::sa::{IkeSa, Path, Task};
 
 /// The valid lengths, in bytes, of the data in a MOBIKE COOKIE2 notification, which we echo
@@ -50,8 +49,7 @@ impl IkeSa {
         // A matching hash shows that the request is not a copy from a third party's address.
         let is_genuine = path.remote == self.path.remote || detected.is_some_and(|nat| !nat.remote);
         let nat = detected.unwrap_or(self.nat);
-        // Older records cannot hold a move that is under way, so a failover would lose it.
-        if is_genuine || cx.settings.record_format < RecordFormat::Liveness {
+        if is_genuine {
             (self.nat, self.candidate) = (nat, None);
             self.keep_nat_mapping(cx.now);
             self.relocate(cx, path);

@@ -23,7 +23,7 @@ use holdfast_packet::Nanos;
 use crate::Outcome;
 use crate::addressing::nat::Nat;
 use crate::context::SaContext;
-use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 
 /// The interval, in milliseconds, at which a candidate gets the outstanding request.
@@ -313,8 +313,7 @@ impl IkeSa {
             }
             // In transport mode, the selectors contain the peer's address, so a new address needs a
             // rekey.
-            if settings.record_format >= RecordFormat::Sixth
-                && (same_own || settings.redirects_between([parameters.local, own]))
+            if (same_own || settings.are_interchangeable([parameters.local, own]))
                 && (same_own && same_host || !parameters.mode.is_transport())
             {
                 (parameters.remote, parameters.encapsulation) = (remote, encapsulation);

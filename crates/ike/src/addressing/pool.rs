@@ -82,7 +82,6 @@ impl Connection {
             ppk: self.ppk.clone(),
             local_identity: self.local_identity.clone(),
             remote_identity: self.remote_identity.clone(),
-            previous_remote_id: self.previous_remote_id.clone(),
             default_domain: self.default_domain.clone(),
             remote_auth: self.remote_auth.clone(),
             admission: self.admission.clone(),

@@ -8,8 +8,7 @@ use holdfast_packet::Nanos;
 
 use super::Shortlists;
 use crate::IkeProposal;
-use crate::persist::record::RecordFormat;
-use crate::policy::access::{ConnectionIndex, LoginRules};
+use crate::policy::access::ConnectionIndex;
 use crate::policy::config::{Connection, IkeConfig};
 use crate::policy::credentials::Announcement;
 use crate::policy::ike_suites::Suites;
@@ -36,10 +35,6 @@ pub(crate) struct Settings {
     pub(crate) user_names: UserNames,
     /// A monotonic timestamp and the corresponding Unix time in seconds.
     pub(crate) clock: (Nanos, u64),
-    /// The newest IKE SA record format that every cluster member can read. See
-    /// [`Ike::set_record_format`](crate::Ike::set_record_format).
-    pub(crate) record_format: RecordFormat,
-    pub(crate) login_rules: LoginRules,
     /// Whether a rekeyed Child SA must stay on its worker. See
     /// [`Ike::pin_children`](crate::Ike::pin_children).
     pub(crate) are_children_pinned: bool,
@@ -57,8 +52,6 @@ impl Settings {
             user_names: UserNames::new(config.users.keys()),
             config,
             clock: (Nanos::ZERO, 0),
-            record_format: RecordFormat::Newest,
-            login_rules: LoginRules::Current,
             are_children_pinned: false,
             local_addresses: None,
         }
@@ -96,8 +89,7 @@ impl Settings {
     /// Returns the proposals with which the gateway initiates a connection. The default ones omit
     /// ML-KEM, because some peers reject a whole request for one unknown transform type.
     pub(crate) fn ike_offers(&self, connection: &Connection) -> Vec<IkeProposal> {
-        let offers_hybrid = self.record_format > RecordFormat::Groups
-            && connection.ike_proposals != IkeProposal::defaults();
+        let offers_hybrid = connection.ike_proposals != IkeProposal::defaults();
         let all = connection.ike_proposals.iter().flat_map(IkeProposal::split);
         all.filter(|it| offers_hybrid || !it.is_hybrid()).collect()
     }

@@ -70,9 +70,6 @@ impl Shortlists {
                 None | Some(Identity::Pattern(_)) => lists.broad.push(place),
                 Some(identity) => lists.by_identity.add(identity, place),
             }
-            if let Some(identity) = &connection.previous_remote_id {
-                lists.by_identity.add(identity, place);
-            }
             if connection.peer_uses_psk() {
                 connection.keys().for_each(|(key, _)| lists.by_key.add(key.as_bytes(), place));
             }
@@ -129,7 +126,7 @@ impl Settings {
         let Shortlists { by_identity, broad, .. } = &self.shortlists;
         let places: BTreeSet<usize> =
             by_identity.get(identity).iter().chain(broad).copied().collect();
-        self.at(places).filter(|it| it.admits(identity, self.login_rules)).collect()
+        self.at(places).filter(|it| it.admits(identity)).collect()
     }
 
     /// Returns the connections whose `remote_id` is exactly `identity`.

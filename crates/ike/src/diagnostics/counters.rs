@@ -60,7 +60,6 @@ holdfast_packet::counter_enum! {
         SourceForbidden, "source_forbidden", "The peer logged in from, or tried to move to, an outer address that allowed_sources of its connection does not list.";
         WrongShard, "wrong_shard", "The peer's connection is pinned to another shard than the one that the peer reached.";
         CommonAddressForbidden, "common_address_forbidden", "The connection that selects the peer accepts it only at another common address (cluster VIP).";
-        FeatureLevel, "feature_level", "The peer's connection has options that not every member can enforce at the cluster's current feature level.";
         RekeyRefused, "rekey_refused", "The peer refused or ignored the gateway's request to rekey a Child SA.";
         PpkMissing, "ppk_missing", "The peer did not use the post-quantum pre-shared key (PPK) that its connection requires.";
         PpkUnknown, "ppk_unknown", "The peer requires a post-quantum pre-shared key (PPK) whose ID is not the ppk_id of any connection for this peer.";

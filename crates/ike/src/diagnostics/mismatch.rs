@@ -143,7 +143,7 @@ impl Settings {
             return (if tried.is_empty() { other_methods } else { tried }, reason);
         };
 
-        let is_admitted = singled.iter().any(|it| it.admits(identity, self.login_rules));
+        let is_admitted = singled.iter().any(|it| it.admits(identity));
         match reason {
             _ if is_admitted => (singled, reason),
             Refusal::UnknownIdentity | Refusal::AuthenticationMethod if tried.is_empty() => {
@@ -177,8 +177,7 @@ impl HalfOpen {
             .compare_certificate(reason, request, &meant)
             .unwrap_or_else(|| self.compare(reason, &identity, request, &meant));
         if reason != Refusal::UnknownIdentity
-            && let Some(other) =
-                meant.first().filter(|it| !it.admits(&identity, settings.login_rules))
+            && let Some(other) = meant.first().filter(|it| !it.admits(&identity))
         {
             accepted += &format!("; {} requires {}", other.name, other.describe_login());
         }

@@ -10,8 +10,7 @@ use holdfast_pki::Credential;
 
 use crate::Ike;
 use crate::context::Shortlists;
-use crate::persist::record::RecordFormat;
-use crate::policy::access::{ConnectionIndex, LoginRules};
+use crate::policy::access::ConnectionIndex;
 use crate::policy::config::Connection;
 use crate::policy::credentials::Announcement;
 use crate::policy::ike_suites::Suites;
@@ -77,18 +76,6 @@ impl Ike {
             other.shortlists.mapped_differently(&other.connections, &settings.shortlists),
             settings.shortlists.mapped_differently(&settings.config.connections, &other.shortlists),
         );
-    }
-
-    /// Sets the newest IKE SA record format that every cluster member can read. The default is the
-    /// newest format.
-    pub const fn set_record_format(&mut self, known: RecordFormat) {
-        self.settings.record_format = known;
-    }
-
-    /// Sets the rules for logins that every cluster member can enforce. The default is
-    /// [`LoginRules::Current`].
-    pub const fn set_login_rules(&mut self, rules: LoginRules) {
-        self.settings.login_rules = rules;
     }
 
     /// Replaces the local EAP users and their password hashes, in a time that does not depend on

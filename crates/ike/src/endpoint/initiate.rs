@@ -74,7 +74,8 @@ impl Ike {
             local_port: PORT_IKE,
             peer: (address, PORT_IKE).into(),
             identity: known
-                .remote_id(self.settings.login_rules)
+                .remote_identity
+                .as_ref()
                 .filter(|it| !matches!(it, Identity::Pattern(_)))
                 .cloned(),
             selectors: first.cloned().ok_or(nothing)?,
@@ -161,9 +162,6 @@ impl Ike {
         if connection.disabled {
             return Err(IkeError::CannotBegin("the connection is disabled"));
         }
-        if connection.admission.awaited_level.is_some() {
-            return Err(IkeError::CannotBegin("the connection needs a higher feature level"));
-        }
         if params.selectors.local.is_empty() || params.selectors.remote.is_empty() {
             return Err(IkeError::CannotBegin(
                 "there are no traffic selectors for its first Child SA",
@@ -179,10 +177,8 @@ impl Ike {
         }
         let old = params.replaces.and_then(|old| self.sas.by_spi.get(&old));
         let first = self.settings.ike_offers(connection).into_iter().next();
-        let first = first.ok_or(IkeError::CannotBegin(
-            "all ike_proposals of the connection require ML-KEM, which the gateway initiates only from feature level 25",
-        ))?;
-        let group = old.map(|sa| sa.suite.group).or(first.groups.first().copied());
+        let group =
+            old.map(|sa| sa.suite.group).or(first.and_then(|it| it.groups.first().copied()));
         let group = group.ok_or(IkeError::CannotBegin(
             "the connection has no IKE proposal with a key exchange group",
         ))?;
@@ -392,8 +388,7 @@ impl Ike {
             return self.fail_initiation(now, spi, begun, datagram, None, Refusal::BadResponse);
         };
         let proof = self.settings.connection(&begun.params.connection).map(|connection| {
-            let wanted =
-                [begun.params.identity.as_ref(), connection.remote_id(self.settings.login_rules)];
+            let wanted = [begun.params.identity.as_ref(), connection.remote_identity.as_ref()];
             let unix_s = self.settings.unix_s(now);
             let is_confirmed = contents.notify(NotifyType::PPK_IDENTITY).is_some();
             let ppk = connection.ppk.as_ref().filter(|_| is_confirmed);
@@ -404,7 +399,7 @@ impl Ike {
             let (rules, source) = (self.settings.rules(), response.datagram.remote.ip());
             match rules.unmet_by_responder(connection, &proof, source) {
                 Some(refusal) => Err(Stop::Refused((FAILED, refusal))),
-                None => Ok((self.settings.record_login(proof, None, source), key, keys)),
+                None => Ok((proof.with_addresses(None, source), key, keys)),
             }
         });
         let proof = match proof {

@@ -244,12 +244,9 @@ impl Ike {
     /// Checks whether the active configuration still allows an IKE SA. This does not check whether
     /// a local user was removed or a pre-shared key replaced, because the replicated log decides
     /// whether such a peer stays connected (`--keep-connected`).
-    ///
-    /// The traffic selectors of an SA that was established below cluster feature level 15 are
-    /// checked only if `has_new_selectors` is set.
     #[must_use]
-    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
+    pub fn review(&self, spi: IkeSpi) -> Verdict {
         let sa = self.sas.by_spi.get(&spi);
-        sa.map_or(Verdict::Stays, |sa| self.settings.rules().judge(sa, has_new_selectors))
+        sa.map_or(Verdict::Stays, |sa| self.settings.rules().judge(sa))
     }
 }

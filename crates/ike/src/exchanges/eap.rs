@@ -24,7 +24,6 @@ use crate::exchanges::auth::{Accepted, FAILED, Refused, Stop, auth_body};
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::fairness::{FairRate, Source};
-use crate::persist::record::RecordFormat;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
 use crate::policy::eap_methods::Offers;
@@ -190,11 +189,9 @@ impl Responder {
             );
         };
         let (users, names) = (&cx.settings.config.users, &cx.settings.user_names);
-        let has_normal_names = cx.settings.login_rules.normalizes_user_names();
         let known = |name: &str| {
             let (spelling, account) = names.find(users, name)?;
-            let user = User { name: spelling.clone(), password: account.password.clone() };
-            (has_normal_names || spelling == name).then_some(user)
+            Some(User { name: spelling.clone(), password: account.password.clone() })
         };
         let (wrong, was_proven) = (talk.wrong_passwords(), talk.is_proven());
         // This is made first, because it must carry the identifier of the response whatever the
@@ -232,10 +229,10 @@ impl Responder {
         let [identifier, ..] = cx.random.next_u32().to_be_bytes();
         let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        let Settings { config, login_rules, .. } = cx.settings;
+        let config = &cx.settings.config;
         let asked = contents.id_r().and_then(Identity::parse).ok();
         let connections = cx.settings.eap_connections();
-        let offers = Offers::to(connections, half_open, &identity, asked.as_ref(), *login_rules);
+        let offers = Offers::to(connections, half_open, &identity, asked.as_ref());
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or_else(|| half_open.refusal_without_offers(cx.settings))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
@@ -289,8 +286,7 @@ impl Responder {
     /// to the cluster.
     fn may_record(&self, settings: &Settings, sas: &SaTable, now: Nanos, source: Source) -> bool {
         let others = settings.config.half_open_limit.saturating_add(RECORDED_MAX);
-        let is_known = settings.record_format >= RecordFormat::Seventh;
-        if !is_known || sas.by_spi.len().saturating_add(others) > settings.config.ike_sas_max {
+        if sas.by_spi.len().saturating_add(others) > settings.config.ike_sas_max {
             return false;
         }
         let records = &self.half_open.records;

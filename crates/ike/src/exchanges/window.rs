@@ -458,7 +458,8 @@ impl IkeSa {
 
         self.probe_backups(cx, attempt);
         if self.is_outdone_by_backup(cx, attempt) {
-            if !cx.settings.records_liveness() {
+            #[cfg(any(test, feature = "testing"))]
+            if crate::testing::mutation::mutated(crate::Mutation::BackupDiscardsMainSas) {
                 return Fate::Discard;
             }
             // Packets that still arrive are no reason to wait, because the path may be one-way.

@@ -4,9 +4,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::{Authenticator, Success, SuccessFormat};
+use holdfast_eap::{Authenticator, Success};
 use holdfast_packet::Nanos;
-use holdfast_pki::{CertificatePath, Hashes};
+use holdfast_pki::Hashes;
 
 use crate::IkeSpi;
 use crate::addressing::nat::Nat;
@@ -15,8 +15,7 @@ use crate::exchanges::eap::{EapLogin, Stage};
 use crate::exchanges::intermediate::Intermediate;
 use crate::overload::job::Computed;
 use crate::persist::record::{
-    KIND_EAP, KIND_SA, Read, Record, RecordFormat, RecordReader, RecordWriter, VERSION, VERSION_1,
-    decode,
+    KIND_EAP, KIND_SA, Read, Record, RecordReader, RecordWriter, VERSION, decode,
 };
 use crate::policy::config::Identity;
 use crate::sa::encryption::IvCounter;
@@ -29,7 +28,6 @@ pub(crate) fn encode_eap_login(
     now: Nanos,
     half_open: &HalfOpen,
     common: IpAddr,
-    known: RecordFormat,
 ) -> Option<(String, SecretBytes)> {
     let rounds = half_open.eap.as_ref().filter(|rounds| rounds.is_recorded)?;
     // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
@@ -68,25 +66,10 @@ pub(crate) fn encode_eap_login(
         }
         Stage::Succeeded(success) => {
             out.writer.u8(1);
-            let format = match known {
-                RecordFormat::Groups
-                | RecordFormat::Hybrid
-                | RecordFormat::Liveness
-                | RecordFormat::Newest => SuccessFormat::Groups,
-                RecordFormat::Logins => SuccessFormat::Evidence,
-                RecordFormat::Accounts => SuccessFormat::Accounts,
-                _ => SuccessFormat::Basic,
-            };
-            let mut success = success.clone();
-            let path = CertificatePath::from_bytes(&success.terms.certificate_path);
-            if let Some(mut path) = path.filter(|_| known < RecordFormat::Groups) {
-                path.forget_holder();
-                success.terms.certificate_path = path.to_bytes();
-            }
-            out.bytes(success.save(format).as_bytes());
+            out.bytes(success.save().as_bytes());
         }
     }
-    // Optional last field. Additional VIPs are only used once every member can read it.
+    // Optional last field.
     if half_open.own != common {
         out.host(half_open.own);
     }
@@ -98,8 +81,8 @@ pub(crate) fn encode_eap_login(
 #[must_use]
 pub fn identity_of(record: &[u8]) -> Option<Identity> {
     let mut input = RecordReader { now: Nanos::ZERO, cursor: Cursor::new(record) };
-    let is_sa = input.cursor.u16().ok()? == VERSION_1 || input.cursor.u8() == Ok(KIND_SA);
-    if is_sa { input.peer().ok().map(|(_, identity)| identity) } else { None }
+    let (_version, kind) = (input.cursor.u16().ok()?, input.cursor.u8().ok()?);
+    if kind == KIND_SA { input.peer().ok().map(|(_, identity)| identity) } else { None }
 }
 
 /// Returns [`identity_of`] with a user's Windows domain, for which it decodes the whole record.
@@ -109,23 +92,22 @@ pub fn full_identity_of(spi: IkeSpi, record: &[u8]) -> Option<Identity> {
     Some(sa.authenticated.identity().clone())
 }
 
-/// Returns whether the peer in an IKE SA record logged in with a pre-shared key that `connection` no
-/// longer accepts.
+/// Returns whether the peer in an IKE SA record may have logged in with a pre-shared key that
+/// `connection` no longer accepts.
 #[must_use]
 pub fn has_replaced_key(spi: IkeSpi, record: &[u8], connection: &crate::Connection) -> bool {
-    connection.peer_uses_psk()
-        && matches!(
-            decode(Nanos::ZERO, spi, record),
-            Ok(Record::Sa(sa)) if !sa.authenticated.has_key_of(connection)
-        )
+    let Ok(Record::Sa(sa)) = decode(Nanos::ZERO, spi, record) else { return false };
+    let proof = &sa.authenticated;
+    // Without evidence, the connection may have had another `auth` at the login.
+    let may_have_used_key = connection.peer_uses_psk() || proof.login.is_none();
+    may_have_used_key && !proof.has_key_of(connection)
 }
 
 /// Returns the authenticated peer identity in an IKE SA record if it can be a user name, that is,
 /// an FQDN or an email address.
 #[must_use]
 pub fn user_of(record: &[u8]) -> Option<String> {
-    // Format 1 predates user logins.
-    match identity_of(record).filter(|_| !record.starts_with(&VERSION_1.to_be_bytes()))? {
+    match identity_of(record)? {
         Identity::Fqdn(name) | Identity::Email(name) => Some(name),
         _ => None,
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::addressing::nat_rebinding::Candidate;
 use crate::codec::Malformed;
 use crate::failover::stale_records::{MessageIdState, Recovery};
-use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::IkeSa;
 use crate::sa::accounting::AccountingSession;
 use crate::sa::half_open::Fingerprint;
@@ -20,21 +20,19 @@ const LEASE: u16 = 2;
 /// data.
 const MOBIKE: u16 = 3;
 /// The tag of the optional IKE SA record field that stores the session of a RADIUS-authenticated
-/// user. The field is omitted unless every cluster member can read it. Without it, session timeouts
-/// and accounting stop after a failover.
+/// user.
 const ACCOUNT: u16 = 4;
 /// The tag of the optional IKE SA record field that stores our address, if that is not the first
-/// cluster VIP. Such IKE SAs exist only once every cluster member can read this tag.
+/// cluster VIP.
 const OWN_ADDRESS: u16 = 5;
-/// The tag of the optional IKE SA record field that stores how the peer authenticated. Only logins
-/// from cluster level 15 on have the field.
+/// The tag of the optional IKE SA record field that stores how the peer authenticated. Logins under
+/// early releases lack the field.
 const LOGIN: u16 = 6;
 /// The tag of the optional IKE SA record field that follows [`LOGIN`] and stores the peer's address
-/// at its login, its RADIUS groups and whether its certificate has expired. Only logins from
-/// cluster level 17 on have the field.
+/// at its login, its RADIUS groups and whether its certificate has expired. Logins under early
+/// releases lack the field.
 const ADMISSION: u16 = 7;
 /// The tag of the optional IKE SA record field that stores the fingerprint of the PPK in its keys.
-/// Connections have PPKs only once every cluster member can read this tag.
 const PPK: u16 = 8;
 /// The tag of the optional IKE SA record field that stores an announced move until its path is tested.
 const MOVE: u16 = 9;
@@ -45,7 +43,7 @@ const DEVICE: u16 = 10;
 const REPLACEMENT: u16 = 11;
 
 impl RecordWriter {
-    pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
+    pub(crate) fn extras(&mut self, sa: &IkeSa) {
         self.writer.u8(match sa.recovery.state() {
             MessageIdState::Known => 0,
             MessageIdState::Unknown => 1,
@@ -62,7 +60,7 @@ impl RecordWriter {
         if sa.mobike {
             self.writer.u16(MOBIKE);
         }
-        if let Some(account) = sa.account.as_ref().filter(|_| known >= RecordFormat::Accounts) {
+        if let Some(account) = &sa.account {
             self.writer.u16(ACCOUNT);
             account.write(self);
         }
@@ -70,12 +68,10 @@ impl RecordWriter {
             self.writer.u16(OWN_ADDRESS);
             self.host(own);
         }
-        if let Some(login) =
-            sa.authenticated.login.as_ref().filter(|_| known >= RecordFormat::Logins)
-        {
+        if let Some(login) = &sa.authenticated.login {
             self.writer.u16(LOGIN);
             self.login(login);
-            if let Some(from) = login.from.filter(|_| known >= RecordFormat::Groups) {
+            if let Some(from) = login.from {
                 self.writer.u16(ADMISSION);
                 self.admission(from, login);
             }
@@ -84,13 +80,13 @@ impl RecordWriter {
             self.writer.u16(PPK);
             self.bytes(fingerprint.as_bytes());
         }
-        if let Some(candidate) = sa.candidate.as_ref().filter(|_| known >= RecordFormat::Liveness) {
+        if let Some(candidate) = &sa.candidate {
             candidate.write(MOVE, self);
         }
-        if let Some(device) = sa.device.filter(|_| known >= RecordFormat::Newest) {
+        if let Some(device) = sa.device {
             self.writer.u16(DEVICE).bytes(&device.0);
         }
-        if let Some(plan) = sa.requested_replacement().filter(|_| known >= RecordFormat::Newest) {
+        if let Some(plan) = sa.requested_replacement() {
             self.writer.u16(REPLACEMENT);
             plan.write(self);
         }

@@ -39,35 +39,23 @@ use crate::sa::{
 pub(crate) use crate::persist::eap_login::encode_eap_login;
 pub(crate) use crate::persist::initiation::encode_initiation;
 
-/// Version 1 of the IKE SA record format, which lacks the RFC 6311 state that
-/// [`SyncState::write`] writes.
-pub(crate) const VERSION_1: u16 = 1;
-/// Version 2 of the IKE SA record format, which adds a record kind after the version and the
-/// RFC 6311 state at the end.
+/// The oldest version of the record format. Initiations and EAP logins still have it. Version 3 adds
+/// a request type, and is read in the same way.
 pub(crate) const VERSION: u16 = 2;
-/// Version 3 of the IKE SA record format, which adds an outstanding RFC 6311 synchronization
-/// request. It is written only for IKE SAs that have one, so that older cluster members can read
-/// all other records.
-const VERSION_3: u16 = 3;
-/// Version 4 of the IKE SA record format, which appends the mode of each Child SA. It is written
-/// only if a Child SA uses transport mode.
+/// The version that appends the mode of each Child SA.
 const VERSION_4: u16 = 4;
-/// Version 5 of the IKE SA record format, which appends the Child SA modes and then the fingerprint
-/// of the peer's key. It is written only if every cluster member can read it.
+/// The version that also appends the fingerprint of the peer's key.
 const VERSION_5: u16 = 5;
-/// Version 6 of the IKE SA record format, which has the layout of version 5 and marks an IKE SA
-/// whose peer may send requests with higher Message IDs than the record expects. Such SAs exist
-/// only once every cluster member can read this format.
+/// The version that has the layout of version 5, and marks an IKE SA whose peer may send requests with
+/// higher Message IDs than the record expects.
 const VERSION_6: u16 = 6;
-/// Version 7 of the IKE SA record format, which appends optional fields to version 5. It is written
-/// only if every cluster member can read it.
+/// The current version for established IKE SAs, which appends optional fields to version 5.
 const VERSION_7: u16 = 7;
-/// Version 8 of the IKE SA record format, which has the layout of version 7 and marks an IKE SA
-/// whose peer is unresponsive.
+/// The version that has the layout of version 7, and marks an IKE SA whose peer is unresponsive.
 const VERSION_8: u16 = 8;
 /// A marker in a serialized IKE SA that stands in place of an IPv4 range and means that an IPv6
 /// range follows. It is unambiguous because it is an empty range, and empty ranges are never
-/// written. Older members never see it, because IPv6 Child SAs require a higher cluster level.
+/// written.
 const IPV6_FOLLOWS: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::BROADCAST, Ipv4Addr::UNSPECIFIED);
 /// A marker in a serialized IKE SA that stands in place of an IPv4 host address and means that an
 /// IPv6 address follows. No host has this address.
@@ -78,50 +66,10 @@ const ITEMS_MAX: u32 = 4096;
 
 pub(crate) type Read<T> = Result<T, Malformed>;
 
-/// The newest IKE SA record format that every cluster member can read. A member that cannot read a
-/// record would lose the SA in a failover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RecordFormat {
-    /// Every cluster member reads IKE SA records of versions 1 to 4. When a peer changes its
-    /// address, its Child SAs are moved by rekeying them.
-    Fourth,
-    /// Every cluster member reads IKE SA records of versions 1 to 6.
-    Sixth,
-    /// Every cluster member reads IKE SA records of versions 1 to 7, but not their RADIUS
-    /// accounting state.
-    Seventh,
-    /// Every cluster member reads IKE SA records of versions 1 to 7 with RADIUS accounting state,
-    /// but not how the peer authenticated.
-    Accounts,
-    /// Every cluster member reads how the peer authenticated, but not its groups, the names and the
-    /// expiry of its certificate, or the address at which it logged in.
-    Logins,
-    /// Every cluster member reads groups, but not the record of an IKE SA that the gateway is
-    /// initiating with an additional key exchange, or has abandoned.
-    Groups,
-    /// Every cluster member reads those records too, but not that a peer is unresponsive or has
-    /// announced a move.
-    Hybrid,
-    /// Every cluster member reads those facts too, but not a device's fingerprint or the plan for a
-    /// Child SA's replacement.
-    Liveness,
-    /// Every cluster member reads all IKE SA record formats of this release.
-    Newest,
-}
-
-/// Serializes an IKE SA in a format that every cluster member can read.
-pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes {
+/// Serializes an established IKE SA.
+pub(crate) fn encode(now: Nanos, sa: &IkeSa) -> SecretBytes {
     let mut out = RecordWriter { now, writer: Writer::with_capacity(size_estimate(sa)) };
-    let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
-    let version = match (transport, sa.synchronising()) {
-        _ if known >= RecordFormat::Liveness && sa.is_unresponsive() => VERSION_8,
-        _ if known >= RecordFormat::Seventh => VERSION_7,
-        _ if !sa.recovery.is_known() => VERSION_6,
-        _ if known == RecordFormat::Sixth => VERSION_5,
-        (true, _) => VERSION_4,
-        (false, true) => VERSION_3,
-        (false, false) => VERSION,
-    };
+    let version = if sa.is_unresponsive() { VERSION_8 } else { VERSION_7 };
     out.writer.u16(version).u8(KIND_SA);
     out.identity(sa);
     out.suite(&sa.suite);
@@ -143,15 +91,9 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     // A Message ID search is stored with the optional fields at the end.
     out.outstanding(sa.outstanding.as_deref().filter(|_| !sa.recovery.is_lost()));
     sa.sync.write(&mut out);
-    if transport || version >= VERSION_5 {
-        out.modes(sa);
-    }
-    if version >= VERSION_5 {
-        out.bytes(sa.authenticated.key_fingerprint.as_ref().map_or(&[][..], SecretBytes::as_bytes));
-    }
-    if version >= VERSION_7 {
-        out.extras(sa, known);
-    }
+    out.modes(sa);
+    out.bytes(sa.authenticated.key_fingerprint.as_ref().map_or(&[][..], SecretBytes::as_bytes));
+    out.extras(sa);
     SecretBytes::new(out.writer.into_bytes())
 }
 
@@ -189,7 +131,7 @@ fn peek(record: &[u8]) -> Option<IkeSa> {
 pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'static str> {
     let mut cursor = Cursor::new(bytes);
     let version = match cursor.u16() {
-        Ok(version @ VERSION_1..=VERSION_8) => version,
+        Ok(version @ VERSION..=VERSION_8) => version,
         Ok(_) => return Err("in the format of another Holdfast version"),
         Err(_) => return Err("empty"),
     };
@@ -534,9 +476,6 @@ impl<'a> RecordReader<'a> {
     }
 
     fn record(&mut self, spi: IkeSpi, version: u16) -> Read<Record> {
-        if version == VERSION_1 {
-            return Ok(Record::of_sa(self.sa(spi)?));
-        }
         match self.cursor.u8()? {
             KIND_SA => {
                 let mut sa = self.sa(spi)?;

@@ -19,23 +19,21 @@ mod expiry;
 mod fall_through;
 mod forecast;
 mod groups;
-mod legacy;
 mod login;
 mod next_login;
 mod ppk;
 mod review;
 mod rules;
 mod suspension;
+mod without_evidence;
 
 pub use admission::Admission;
-pub use analysis::{
-    Overlap, OverlapKind, Reassignment, changed_by_level, overlaps_of_restricted,
-    shadowed_connections,
-};
+pub use analysis::{Overlap, OverlapKind, overlaps_of_restricted, shadowed_connections};
 pub(crate) use evidence::Authenticated;
+#[cfg(test)]
+pub(crate) use evidence::Evidence;
 pub use forecast::{Forecast, LoginChange, Party};
 pub use groups::{Groups, normal_group};
 pub use ppk::Ppk;
 pub use review::{AccessPolicy, Verdict};
 pub(crate) use rules::ConnectionIndex;
-pub use rules::LoginRules;

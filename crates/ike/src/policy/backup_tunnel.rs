@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 
 use holdfast_ipsec::TrafficSelector;
 
+use crate::IkeSpi;
 use crate::context::{SaContext, Settings};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Phase, SaTable};
-use crate::{IkeSpi, RecordFormat};
 
 /// The number of retransmissions of an unanswered request after which the backup tunnels are
 /// probed.
@@ -81,16 +81,6 @@ impl IkeSa {
 }
 
 impl Settings {
-    /// Returns whether records can say that a peer is unresponsive. While a member of an earlier
-    /// release prevents that, only the end of a tunnel's SAs moves its traffic.
-    pub(crate) fn records_liveness(&self) -> bool {
-        #[cfg(any(test, feature = "testing"))]
-        if crate::testing::mutation::mutated(crate::Mutation::BackupDiscardsMainSas) {
-            return false;
-        }
-        self.record_format >= RecordFormat::Liveness
-    }
-
     /// Returns whether another connection is an alternative tunnel to the same remote network.
     pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
         self.with_remote_ts_of(connection).any(|other| other.is_alternative_to(connection))

@@ -14,7 +14,7 @@ use crate::addressing::pool::AddressPool;
 use crate::codec::{Proposal, Transform, TransformType};
 use crate::exchanges::retransmit::RetransmitSchedule;
 use crate::failover::counter_sync::SyncSupport;
-use crate::policy::access::{Admission, Groups, LoginRules, Ppk};
+use crate::policy::access::{Admission, Groups, Ppk};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
@@ -37,10 +37,6 @@ pub struct Connection {
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every
     /// identity.
     pub remote_identity: Option<Identity>,
-    /// The peer identity that `remote_id` denotes in releases without wildcards (below feature
-    /// level 15), if that differs from `remote_identity`. Until the cluster reaches that level, the
-    /// connection admits exactly this identity.
-    pub previous_remote_id: Option<Identity>,
     /// The method by which the gateway authenticates itself to this connection's peers.
     pub local_auth: LocalAuth,
     /// The method by which this connection's peers must authenticate.
@@ -364,8 +360,8 @@ impl Connection {
 
     /// Returns whether a peer with this identity may use the connection, provided that it
     /// authenticates.
-    pub(crate) fn admits(&self, identity: &Identity, rules: LoginRules) -> bool {
-        self.remote_id(rules).is_none_or(|wanted| wanted.matches(identity))
+    pub(crate) fn admits(&self, identity: &Identity) -> bool {
+        self.remote_identity.as_ref().is_none_or(|wanted| wanted.matches(identity))
     }
 
     /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's
@@ -410,7 +406,6 @@ impl Connection {
             disabled: false,
             local_identity: None,
             remote_identity: None,
-            previous_remote_id: None,
             default_domain: None,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,

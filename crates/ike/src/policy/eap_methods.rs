@@ -3,7 +3,6 @@
 
 use holdfast_eap::{Offer, Routing};
 
-use crate::policy::access::LoginRules;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::LocalAuth;
 use crate::sa::half_open::HalfOpen;
@@ -31,7 +30,6 @@ impl<'a> Offers<'a> {
         half_open: &HalfOpen,
         identity: &Identity,
         asked: Option<&Identity>,
-        rules: LoginRules,
     ) -> Option<Self> {
         let reachable: Vec<_> = connections.filter(|it| it.takes_eap(half_open)).collect();
         let offers = || reachable.iter().filter_map(|connection| connection.offer());
@@ -39,9 +37,6 @@ impl<'a> Offers<'a> {
         let tls = find(&[Offer::Certificates]);
         let passwords = find(&[Offer::Passwords, Offer::PasswordsOrRelay]);
         let is_tls_only = offers().all(|offer| offer == Offer::Certificates);
-        if rules == LoginRules::Legacy {
-            return Self::of_first_connection(&reachable, is_tls_only);
-        }
         // Passwords come before TLS, because a client that accepts any method would begin TLS
         // without a certificate.
         let (offer, other, routing) = match (find(&[Offer::Relay]), passwords, tls) {
@@ -55,7 +50,7 @@ impl<'a> Offers<'a> {
         // certificate wins, because most clients accept nothing else, and every user who has the
         // pre-shared key could pose as the gateway.
         let connection = reachable.iter().copied().min_by_key(|it| {
-            let admits = it.admits(identity, rules);
+            let admits = it.admits(identity);
             let is_named = admits && it.remote_identity.is_some();
             let own = it.local_identity.as_ref();
             let is_asked = own.is_some() && own == asked;

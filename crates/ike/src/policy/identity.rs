@@ -174,17 +174,6 @@ impl Identity {
         Some(if is_pattern { Self::Pattern(Pattern(Box::new(identity))) } else { identity })
     }
 
-    /// Parses `remote_id` as releases below feature level 15 do, without wildcards, trimming or
-    /// most prefixes. Returns `None` if the result is that of [`parse_remote`](Self::parse_remote).
-    #[must_use]
-    pub fn parse_previous_remote(text: &str) -> Option<Self> {
-        let previous = match text.strip_prefix("keyid:") {
-            Some(id) => Self::KeyId(id.as_bytes().to_vec()),
-            None => Self::without_prefix(text),
-        };
-        Some(previous).filter(|previous| Self::parse_remote(text).as_ref() != Some(previous))
-    }
-
     /// Returns whether `peer` equals this identity or matches this pattern.
     #[must_use]
     pub fn matches(&self, peer: &Self) -> bool {

@@ -12,6 +12,10 @@ pub const UNIX_S: u64 = 1_798_000_000;
 pub const CA: &str = include_str!("certificates/authority.pem");
 /// The test CA that issued the certificate [`UNTRUSTED_CLIENT`].
 pub const OTHER_CA: &str = include_str!("certificates/other-authority.pem");
+/// A test CA that has revoked one certificate.
+pub const REVOKING_CA: &str = include_str!("certificates/revoking-authority.pem");
+/// The CRL of [`REVOKING_CA`].
+pub const CRL: &str = include_str!("certificates/revoking-authority-crl.pem");
 /// A test certificate for `gateway.example.org` and 198.51.100.100.
 pub const GATEWAY: &str = include_str!("certificates/gateway.pem");
 /// A test RSA certificate for `gateway.example.org` and `vpn.example.org`.

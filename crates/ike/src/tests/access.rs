@@ -11,8 +11,8 @@ use super::{certificates, client, config, connected, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, CLIENT_RSA, OTHER_CA, UNIX_S, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
-    AccessPolicy, Connection, Identity, IkeConfig, LoginRules, OtherKey, Reassignment,
-    RecordFormat, Refusal, RemoteAuth, Verdict, changed_by_level, shadowed_connections,
+    AccessPolicy, Connection, Identity, IkeConfig, OtherKey, Refusal, RemoteAuth, Verdict,
+    shadowed_connections,
 };
 
 pub(super) const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
@@ -25,7 +25,6 @@ pub(super) fn connection(description: &str) -> Connection {
     Connection {
         name: description.to_owned(),
         remote_identity: remote_id.and_then(Identity::parse_remote),
-        previous_remote_id: remote_id.and_then(Identity::parse_previous_remote),
         remote_auth: match kind {
             "psk" => RemoteAuth::Psk,
             "certificate" => RemoteAuth::Certificate(trust(CA).unwrap()),
@@ -62,16 +61,11 @@ pub(super) fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
     }
 }
 
-pub(super) fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> Pair {
+pub(super) fn log_in(config: IkeConfig, client: ClientConfig) -> Pair {
     let mut scene = Scene::new(config, client, Directory::ProposesMschapv2);
-    scene.pair.gateway.act_as_release_with(format);
     scene.log_in(10_000);
     scene.pair.run_ms(100);
     scene.pair
-}
-
-pub(super) fn log_in(config: IkeConfig, client: ClientConfig) -> Pair {
-    log_in_at(RecordFormat::Newest, config, client)
 }
 
 pub(super) fn connection_of(pair: &Pair) -> Option<String> {
@@ -83,19 +77,18 @@ pub(super) fn connection_of(pair: &Pair) -> Option<String> {
 pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
-    let policy = |connections| AccessPolicy::new(connections, users.clone(), LoginRules::Current);
+    let policy = |connections| AccessPolicy::new(connections, users.clone());
     let after = policy(connections.clone()).with_groups(config.groups.clone());
     let plan = crate::Forecast::new([policy(Vec::new()), after], Default::default(), Vec::new());
     let record = pair.committed.ike_sas[&spi].as_bytes();
-    let (planned, _) = plan.judge(spi, record, false, &mut 0).unwrap();
-    pair.gateway.act_as_release_with(RecordFormat::Newest);
+    let (planned, _) = plan.judge(spi, record, &mut 0).unwrap();
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
     pair.gateway.swap_users(&mut crate::PreparedUsers::new(users));
     pair.gateway.set_groups(config.groups.clone());
-    assert_eq!(pair.gateway.review(spi, false), planned);
+    assert_eq!(pair.gateway.review(spi), planned);
     pair.take_over_with(config.clone());
     let is_adopted = planned == Verdict::Moves(connection_of(pair).unwrap());
-    assert!(is_adopted || pair.gateway.review(spi, false) == planned);
+    assert!(is_adopted || pair.gateway.review(spi) == planned);
     planned
 }
 
@@ -183,103 +176,17 @@ fn user_is_refused_if_a_connection_requires_its_name_and_radius_did_not_confirm_
 }
 
 #[test]
-fn old_cluster_picks_the_first_matching_ike_connection_and_the_upgrade_keeps_the_session() {
-    let config = gateway(&["psk", "psk client@example.org"]);
-    let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
-    assert_eq!(connection_of(&pair).unwrap(), "psk");
-    pair.gateway.act_as_release_with(RecordFormat::Newest);
-    pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
-    pair.run_ms(1_000);
-    assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
-}
-
-#[test]
-fn remote_id_wildcards_do_not_match_until_all_members_are_upgraded() {
-    for wildcard in ["psk %any", "psk *", "psk *@example.org"] {
-        let connection_at = |format, descriptions: &[&str]| {
-            connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
-        };
-        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard]), None);
-        // Only a pattern is narrower than a connection without `remote_id`.
-        let wanted = (!wildcard.contains('@')).then_some("psk");
-        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard, "psk"]).as_deref(), wanted);
-        assert_eq!(connection_at(RecordFormat::Newest, &[wildcard, "psk"]).unwrap(), wildcard);
-    }
-}
-
-#[test]
-fn connection_that_awaits_a_feature_level_refuses_its_peers_at_every_place_in_the_file() {
-    for (kind, format) in
-        KINDS.into_iter().flat_map(|it| [(it, RecordFormat::Accounts), (it, RecordFormat::Logins)])
-    {
-        let (client, name) = peer_for(kind);
-        let own = format!("{kind} {name}");
-        for (order, place) in [([kind, &own], 1), ([&own, kind], 0)] {
-            let mut config = gateway(&order);
-            config.connections[place].admission.awaited_level = Some(17);
-            let mut pair = log_in_at(format, config, client.clone());
-            assert_eq!(connection_of(&pair), None, "{order:?} at {format:?}");
-            assert_eq!(pair.gateway.counters().refused(Refusal::FeatureLevel), 1);
-            assert!(
-                pair.gateway.initiate_connection(pair.now, &own, super::CLIENT.into()).is_err()
-            );
-        }
-    }
-}
-
-#[test]
-fn remote_id_is_a_literal_name_in_an_old_cluster_and_the_upgrade_ends_no_session() {
-    let name = |text: &str| Identity::Fqdn(text.to_owned());
-    let email = |text: &str| Identity::Email(text.to_owned());
-    for (remote_id, literal, meant) in [
-        ("fqdn:branch", name("fqdn:branch"), name("branch")),
-        ("branch ", name("branch "), name("branch")),
-        ("email:b@a.org", email("email:b@a.org"), email("b@a.org")),
-        ("@@b@a.org", name("@b@a.org"), email("b@a.org")),
-        ("@#01", name("#01"), Identity::KeyId(vec![1])),
-        ("keyid:#01", Identity::KeyId(b"#01".to_vec()), Identity::KeyId(vec![1])),
-        ("ipv4:10.0.0.7", name("ipv4:10.0.0.7"), Identity::Ipv4([10, 0, 0, 7].into())),
-        ("%any", name("%any"), name("branch")),
-        ("*.a.org", name("*.a.org"), name("b.a.org")),
-    ] {
-        let config = gateway(&[&format!("psk {remote_id}")]);
-        let log_in = |format, identity: &Identity| {
-            log_in_at(
-                format,
-                config.clone(),
-                ClientConfig { identity: identity.clone(), ..client() },
-            )
-        };
-        assert!(connection_of(&log_in(RecordFormat::Newest, &meant)).is_some(), "{remote_id}");
-        assert!(connection_of(&log_in(RecordFormat::Accounts, &meant)).is_none(), "{remote_id}");
-        let mut pair = log_in(RecordFormat::Accounts, &literal);
-        assert!(connection_of(&pair).is_some(), "{remote_id}");
-        assert_eq!(verdict(&mut pair, &config), Verdict::Stays, "{remote_id}");
-    }
-}
-
-#[test]
-fn remote_id_without_wildcards_is_parsed_the_same_as_in_older_releases() {
-    for text in ["branch", "@branch", "b@a.org", "keyid:a ", "10.0.0.7", "fd00::7", "O=A, CN=b"] {
-        assert_eq!(Identity::parse_previous_remote(text), None, "{text}");
-    }
-}
-
-#[test]
-fn remote_id_wildcard_or_prefix_matches_no_responder_until_all_members_are_upgraded() {
+fn remote_id_wildcard_or_prefix_matches_a_responder() {
     for wildcard in ["psk %any", "psk *@example.org", "psk email:client@example.org"] {
-        for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
-            let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
-            pair.gateway.act_as_release_with(format);
-            pair.gateway.initiate_connection(pair.now, wildcard, super::CLIENT.into()).unwrap();
-            pair.run_ms(1_000);
-            assert_eq!(pair.gateway.connection_state(wildcard).has_child, is_up, "{wildcard}");
-        }
+        let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
+        pair.gateway.initiate_connection(pair.now, wildcard, super::CLIENT.into()).unwrap();
+        pair.run_ms(1_000);
+        assert!(pair.gateway.connection_state(wildcard).has_child, "{wildcard}");
     }
 }
 
 #[test]
-fn remote_id_any_has_the_same_priority_as_no_remote_id_in_an_upgraded_cluster() {
+fn remote_id_any_has_the_same_priority_as_no_remote_id() {
     for order in [["psk", "psk %any"], ["psk %any", "psk"]] {
         let pair = log_in(gateway(&order), peer_for("psk").0);
         assert_eq!(connection_of(&pair).unwrap(), order[0]);
@@ -447,27 +354,6 @@ fn config_check_reports_a_connection_as_shadowed_only_by_an_equivalent_earlier_c
     all[2].common = Some(super::GATEWAY.into());
     all[6].psk = b"another key"[..].into();
     assert_eq!(shadowed_connections(&all), [(4, 3)]);
-}
-
-#[test]
-fn config_check_predicts_which_peers_get_another_connection_after_the_upgrade() {
-    let changes = |descriptions: &[&str]| {
-        let config = gateway(descriptions);
-        let changes = changed_by_level(&config.connections, &config.users).into_iter();
-        changes
-            .map(|Reassignment { connection, previous }| (connection, previous))
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(changes(&["psk", "psk guest"]), [(1, 0)]);
-    assert_eq!(changes(&["radius", "eap alice"]), [(1, 0)]);
-    assert_eq!(changes(&["radius", "eap-tls"]), [(1, 0)]);
-    assert_eq!(changes(&["psk *.org", "psk"]), [(0, 1)]);
-    assert_eq!(changes(&["psk %any", "psk"]), [(0, 1)]);
-    assert_eq!(changes(&["psk %any", "psk guest"]), []);
-    assert_eq!(changes(&["psk fqdn:guest", "psk"]), [(0, 1)]);
-    assert_eq!(changes(&["psk fqdn:guest", "psk guest"]), [(0, 1)]);
-    assert_eq!(changes(&["psk guest", "psk fqdn:guest"]), []);
-    assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
 }
 
 #[test]

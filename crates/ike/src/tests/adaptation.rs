@@ -3,7 +3,6 @@
 use holdfast_crypto::{Group, PrfAlgorithm};
 use holdfast_ipsec::TrafficSelector;
 
-use super::restore::as_older_members_read;
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::codec::NotifyType;
 use crate::exchanges::follow_up::PendingIkeSa;
@@ -125,9 +124,6 @@ fn old_child_sa_stays_if_its_replacement_is_narrower_also_after_a_failover() {
             pair.gateway.sas.by_spi[&ike].is_replaced_without_rekey(old)
         });
         assert!(is_requested);
-        assert!(
-            as_older_members_read(&pair.gateway.sas.by_spi[&ike]).requested_replacement().is_none()
-        );
 
         let only_tcp = TrafficSelector { protocol: 6, ..TrafficSelector::host(GATEWAY) };
         pair.client
@@ -153,14 +149,13 @@ fn initiated_tunnel_with_a_common_address_stays_when_a_nat_moves_it_to_the_membe
         common: GATEWAY,
         own: Some(own),
         separate: Vec::new(),
-        redirects_children: true,
         forces_udp: false,
     });
     pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
     pair.run_ms(1_000);
     let spi = the_ike_sa(&pair);
     pair.gateway.update(pair.now, spi, |sa, cx| assert!(sa.follow_local_end(cx, own.into())));
-    assert_eq!(pair.gateway.review(spi, false), Verdict::Stays);
+    assert_eq!(pair.gateway.review(spi), Verdict::Stays);
 }
 
 #[test]
@@ -202,7 +197,7 @@ fn child_sa_is_rekeyed_once_after_another_one_for_the_same_local_network_is_with
     assert_eq!((pair.committed.children.len(), pair.gateway.counters().child_rekeys), (2, 0));
     change(&mut pair, |it| it.remote_ts = vec![added]);
     let spi = the_ike_sa(&pair);
-    let verdict = pair.gateway.review(spi, false);
+    let verdict = pair.gateway.review(spi);
     pair.gateway.update(pair.now, spi, |sa, cx| sa.enforce(cx, verdict));
     pair.run_ms(1_000);
     assert_eq!((pair.committed.children.len(), pair.gateway.counters().child_rekeys), (1, 1));

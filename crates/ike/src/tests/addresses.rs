@@ -10,7 +10,7 @@ use super::{client, config, devices, lease};
 use crate::codec::{Chain, Notify, NotifyType};
 use crate::policy::algorithm::ChildSuite;
 use crate::testing::ClientConfig;
-use crate::{Connection, Identity, RecordFormat, Refusal, Remark, Unique};
+use crate::{Connection, Identity, Refusal, Remark, Unique};
 
 const fn inner(n: u8) -> TrafficSelector {
     TrafficSelector::host(Ipv4Addr::new(10, 77, 0, n))
@@ -222,7 +222,6 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
     Connection {
         name: name.to_owned(),
         remote_identity: Identity::parse_remote("*@example.org"),
-        previous_remote_id: Identity::parse_previous_remote("*@example.org"),
         remote_ts: vec![remote],
         ..config().connections.remove(0)
     }
@@ -230,14 +229,11 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
 
 #[test]
 fn peer_of_a_wider_connection_gets_no_address_of_a_narrower_one_that_would_also_admit_it() {
-    for format in [RecordFormat::Accounts, RecordFormat::Newest] {
-        let mut both = config();
-        both.connections[0].remote_identity = Some(peer(1, inner(5)).identity);
-        both.connections.push(for_domain("boss", inner(5)));
-        let mut crowd = Crowd::new(both);
-        crowd.gateway.act_as_release_with(format);
-        assert_eq!(crowd.connect(peer(1, inner(5))), [], "{format:?}");
-    }
+    let mut both = config();
+    both.connections[0].remote_identity = Some(peer(1, inner(5)).identity);
+    both.connections.push(for_domain("boss", inner(5)));
+    let mut crowd = Crowd::new(both);
+    assert_eq!(crowd.connect(peer(1, inner(5))), []);
 }
 
 #[test]
@@ -338,7 +334,7 @@ fn peers_inner_address_is_remapped_when_its_connection_changes_name_and_prefix_n
     let named = |name: &str, to| vec![Connection { name: name.to_owned(), ..partner(1, 16, to) }];
     for (name, to) in [("a", Some(201)), ("b", None), ("c", Some(201)), ("d", Some(202))] {
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named(name, to)));
-        let verdict = crowd.gateway.review(spi, false);
+        let verdict = crowd.gateway.review(spi);
         assert_eq!(verdict, crate::Verdict::Moves(name.to_owned()));
         crowd.gateway.enforce(crowd.now, spi, verdict);
         assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)], "{name}");
@@ -446,7 +442,7 @@ fn narrowing_deletes_only_the_child_sas_with_nothing_left_also_after_a_rename() 
         let narrowed = vec![Connection { name: name.to_owned(), ..partner(1, 24, None) }];
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(narrowed));
         let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
-        let verdict = crowd.gateway.review(spi, true);
+        let verdict = crowd.gateway.review(spi);
         crowd.gateway.enforce(crowd.now, spi, verdict);
         crowd.run_ms(100);
         assert_eq!(crowd.committed_for(outer(1)), [network(23)], "{name}");

@@ -1,11 +1,12 @@
 //! Tests for `disconnect_at_expiry`. The peer's certificate expires after 600 s.
 
-use super::access::{log_in, log_in_at, verdict};
+use super::access::{log_in, verdict};
+use super::early_records::without_groups;
 use super::the_ike_sa;
 use super::user_groups::{by_tls, dana, finished, for_groups, refusal};
 use crate::testing::Pair;
 use crate::testing::certificates::UNIX_S;
-use crate::{IkeConfig, RecordFormat, Refusal, Verdict};
+use crate::{IkeConfig, Refusal, Verdict};
 
 fn gateway(kind: &str, disconnect_at_expiry: bool) -> IkeConfig {
     let mut config = for_groups(kind, &["all"]);
@@ -50,9 +51,9 @@ fn disconnect_at_expiry_applies_to_a_session_that_began_without_it() {
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(
         gateway("certificate", true).connections,
     ));
-    assert_eq!(pair.gateway.review(the_ike_sa(&pair), false), Verdict::Stays);
+    assert_eq!(pair.gateway.review(the_ike_sa(&pair)), Verdict::Stays);
     assert!(is_connected_at(&mut pair, 600) && !is_connected_at(&mut pair, 612));
-    let mut unknown = log_in_at(RecordFormat::Logins, gateway("certificate", false), dana());
+    let mut unknown = without_groups(log_in(gateway("certificate", false), dana()));
     assert_eq!(verdict(&mut unknown, &gateway("certificate", true)), Verdict::Ends);
 }
 

@@ -11,7 +11,6 @@ use holdfast_ipsec::{AddressRange, TrafficSelector};
 
 use super::crowd::{Crowd, outer};
 use super::lease::{device, leasing, pool};
-use super::restore::as_older_members_read;
 use super::{certificates, client};
 use crate::testing::ClientConfig;
 use crate::testing::certificates::CLIENT;
@@ -345,7 +344,6 @@ fn idle_device_behind_a_nat_gets_its_address_again_without_requesting_it() {
         let mut crowd = Crowd::new(config.clone());
         let old = crowd.log_in(laptop(1));
         let spi = crowd.gateway.sas().next().unwrap().spi;
-        assert!(as_older_members_read(&crowd.gateway.sas.by_spi[&spi]).device.is_none());
 
         crowd.gateway.rekey_ike(crowd.now, spi).unwrap();
         crowd.run_ms(1_000);

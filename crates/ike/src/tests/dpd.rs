@@ -10,7 +10,7 @@ use super::crowd::{Crowd, outer};
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::Header;
 use crate::testing::{ClientConfig, Pair, RekeyRefusal};
-use crate::{IkeConfig, Outcome, RecordFormat, RemoteAuth, RetransmitSchedule};
+use crate::{IkeConfig, Outcome, RemoteAuth, RetransmitSchedule};
 
 /// A gateway and a peer, with the ESP counters that the gateway's caller keeps.
 struct Tunnel {
@@ -263,7 +263,6 @@ fn rekey_that_waits_behind_a_check_of_a_sleeping_device_survives_a_failover() {
         let mut tunnel = Tunnel::phone();
         let pair = &mut tunnel.pair;
         let before = (the_ike_sa(pair), the_child(pair));
-        pair.gateway.set_record_format(RecordFormat::Liveness);
         pair.network.loss_percent = 100;
         pair.gateway.check_liveness(pair.now, before.0).unwrap();
 
@@ -354,21 +353,15 @@ fn peer_that_still_sends_gets_a_delete_before_it_is_dropped() {
 
 #[test]
 fn silent_site_is_recorded_as_unresponsive_through_a_failover_until_it_answers() {
-    for (format, is_recorded) in [(RecordFormat::Hybrid, false), (RecordFormat::Liveness, true)] {
-        let mut tunnel = Tunnel::new(Some(5));
-        tunnel.pair.gateway.set_record_format(format);
-        tunnel.cut();
-        assert_eq!((tunnel.run(19, false), tunnel.is_down()), (None, false));
-        assert_eq!((tunnel.run(2, false), tunnel.is_down()), (None, is_recorded));
-        tunnel.pair.take_over();
-        assert_eq!(
-            tunnel.pair.gateway.sas.by_spi.values().all(|sa| sa.is_unresponsive()),
-            is_recorded
-        );
-        assert_eq!((tunnel.run(100, false), tunnel.is_down()), (None, true));
-        tunnel.pair.network.loss_percent = 0;
-        assert_eq!((tunnel.run(5, false), tunnel.is_down()), (None, false));
-    }
+    let mut tunnel = Tunnel::new(Some(5));
+    tunnel.cut();
+    assert_eq!((tunnel.run(19, false), tunnel.is_down()), (None, false));
+    assert_eq!((tunnel.run(2, false), tunnel.is_down()), (None, true));
+    tunnel.pair.take_over();
+    assert!(tunnel.pair.gateway.sas.by_spi.values().all(|sa| sa.is_unresponsive()));
+    assert_eq!((tunnel.run(100, false), tunnel.is_down()), (None, true));
+    tunnel.pair.network.loss_percent = 0;
+    assert_eq!((tunnel.run(5, false), tunnel.is_down()), (None, false));
 }
 
 #[test]
@@ -389,9 +382,8 @@ fn rekey_of_a_waking_device_may_collide_with_ours() {
 }
 
 #[test]
-fn main_tunnel_yields_to_its_backup_after_15_s_and_keeps_its_sas_if_records_can_say_so() {
-    let (new, old) = (RecordFormat::Liveness, RecordFormat::Hybrid);
-    for (format, still_sends) in [(new, false), (new, true), (old, false)] {
+fn main_tunnel_yields_to_its_backup_after_15_s_and_keeps_its_sas() {
+    for still_sends in [false, true] {
         let mut config = IkeConfig { retransmit: RetransmitSchedule::default(), ..config() };
         let mut backup = config.connections[0].clone();
         (backup.name, backup.metric) = ("backup".to_owned(), 1);
@@ -400,7 +392,6 @@ fn main_tunnel_yields_to_its_backup_after_15_s_and_keeps_its_sas_if_records_can_
         config.connections.push(backup);
 
         let mut crowd = Crowd::new(config);
-        crowd.gateway.act_as_release_with(format);
         crowd.connect(client());
         let main = crowd.gateway.sas().next().unwrap();
         crowd.connect(second);
@@ -416,6 +407,6 @@ fn main_tunnel_yields_to_its_backup_after_15_s_and_keeps_its_sas_if_records_can_
         }
 
         crowd.run_ms(1_000);
-        assert_eq!(is_down(&crowd), (format == new).then_some(true), "{format:?}, {still_sends}");
+        assert_eq!(is_down(&crowd), Some(true), "{still_sends}");
     }
 }

@@ -15,8 +15,7 @@ use crate::exchanges::eap::Stage;
 use crate::testing::certificates::{CA, GATEWAY, credential, trust};
 use crate::testing::{AbortMethod, Client, ClientConfig, Pair};
 use crate::{
-    Connection, Identity, IkeConfig, IkeSpi, LocalAuth, Outcome, RecordFormat, Refusal, Remark,
-    RemoteAuth,
+    Connection, Identity, IkeConfig, IkeSpi, LocalAuth, Outcome, Refusal, Remark, RemoteAuth,
 };
 
 /// The IKE identity of the test clients.
@@ -260,15 +259,6 @@ fn without_a_radius_connection_only_non_password_eap_methods_are_relayed() {
 }
 
 #[test]
-fn first_eap_connection_in_the_file_decides_on_local_or_radius_login_in_an_old_cluster() {
-    for (kinds, is_in) in [(["eap", "radius"], false), (["eap-tls", "radius"], true)] {
-        let mut scene = Scene::new(gateway(&kinds), device(bob()), Directory::ProposesMschapv2);
-        scene.pair.gateway.act_as_release_with(RecordFormat::Accounts);
-        assert_eq!(scene.log_in(3_000).is_some(), is_in, "{kinds:?}");
-    }
-}
-
-#[test]
 fn new_active_node_continues_a_local_or_radius_login_after_any_response() {
     let anonymous = Peer { identity: String::new(), ..alice() };
     for (peer, name, is_by_server) in [(anonymous, "alice", false), (bob(), "bob", true)] {
@@ -453,21 +443,26 @@ fn an_evicted_or_interrupted_eap_login_is_reported_once() {
     };
     let restore_behind = |scene: &mut Scene| scene.pair.take_over_stale();
     let lose_ownership = |scene: &mut Scene| drop(scene.pair.gateway.clear());
+    let lose_unrecorded = |scene: &mut Scene| {
+        let spi = *scene.pair.committed.ike_sas.keys().next().unwrap();
+        let half_open = scene.pair.gateway.responder.half_open.get_mut(spi).unwrap();
+        half_open.eap.as_mut().unwrap().is_recorded = false;
+        lose_ownership(scene);
+    };
     type Event<'a> = &'a dyn Fn(&mut Scene);
-    let events: [(Event<'_>, _, _); 4] = [
-        (&evict, RecordFormat::Newest, Some(Refusal::HalfOpenEvicted)),
-        (&restore_behind, RecordFormat::Newest, Some(Refusal::LoginInterrupted)),
+    let events: [(Event<'_>, _); 4] = [
+        (&evict, Some(Refusal::HalfOpenEvicted)),
+        (&restore_behind, Some(Refusal::LoginInterrupted)),
         // A new owner cannot continue a login that is not replicated.
-        (&lose_ownership, RecordFormat::Sixth, Some(Refusal::LoginInterrupted)),
-        (&lose_ownership, RecordFormat::Newest, None),
+        (&lose_unrecorded, Some(Refusal::LoginInterrupted)),
+        (&lose_ownership, None),
     ];
-    for (event, format, reason) in events {
+    for (event, reason) in events {
         let limits = gateway(&["eap"]);
         let config = IkeConfig { half_open_limit: 1, half_open_cookie_threshold: 1, ..limits };
         let client =
             ClientConfig { leaves_after: Some((2, AbortMethod::Silence)), ..device(alice()) };
         let mut scene = Scene::new(config, client, Directory::IsSilent);
-        scene.pair.gateway.act_as_release_with(format);
         scene.run_to_response(2);
         event(&mut scene);
         let named: Vec<_> = scene.rows().into_iter().filter(|(name, _)| !name.is_empty()).collect();

@@ -99,26 +99,23 @@ fn a_failed_mobike_return_routability_check_closes_the_ike_sa() {
 }
 
 #[test]
-fn announced_move_survives_a_failover_at_any_step_and_in_either_record_format() {
-    for format in [crate::RecordFormat::Hybrid, crate::RecordFormat::Newest] {
-        for ms in [5, 15, 25, 35] {
-            let mut pair = Pair::new(
-                config(),
-                ClientConfig { mobike: true, pretend_nat: false, ..client() },
-                1106,
-            );
-            assert!(pair.connect());
-            pair.gateway.set_record_format(format);
-            pair.is_routed = true;
-            pair.translate(ELSEWHERE);
-            pair.client.move_behind_nat(pair.now);
-            pair.run_ms(ms);
-            pair.take_over();
-            pair.run_ms(100);
-            let (_, child) = &pair.committed.children[&the_child(&pair)];
-            assert_eq!(child.remote, ELSEWHERE, "{format:?}, {ms} ms");
-            assert_ne!(child.encapsulation, holdfast_ipsec::Encapsulation::Esp);
-        }
+fn announced_move_survives_a_failover_at_any_step() {
+    for ms in [5, 15, 25, 35] {
+        let mut pair = Pair::new(
+            config(),
+            ClientConfig { mobike: true, pretend_nat: false, ..client() },
+            1106,
+        );
+        assert!(pair.connect());
+        pair.is_routed = true;
+        pair.translate(ELSEWHERE);
+        pair.client.move_behind_nat(pair.now);
+        pair.run_ms(ms);
+        pair.take_over();
+        pair.run_ms(100);
+        let (_, child) = &pair.committed.children[&the_child(&pair)];
+        assert_eq!(child.remote, ELSEWHERE, "{ms} ms");
+        assert_ne!(child.encapsulation, holdfast_ipsec::Encapsulation::Esp);
     }
 }
 
@@ -179,7 +176,6 @@ fn forced_udp_encapsulation_holds_in_both_roles_without_a_nat() {
             common: super::GATEWAY,
             own: None,
             separate: Vec::new(),
-            redirects_children: true,
             forces_udp,
         });
         if initiates {

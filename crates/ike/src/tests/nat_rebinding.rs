@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use holdfast_ipsec::{Encapsulation, Spi};
 
 use super::{CLIENT, assert_agreement, client, config, connected, the_child, the_ike_sa};
-use crate::RecordFormat;
 use crate::testing::{ClientConfig, Pair};
 
 fn elsewhere() -> SocketAddr {
@@ -88,25 +87,6 @@ fn an_ike_rekey_or_delete_from_a_new_address_also_updates_the_child_sas() {
             assert_eq!(place(&pair, child), elsewhere());
         }
     }
-}
-
-/// Checks that an address change rekeys the Child SA while an older cluster member may be unable to
-/// update the SA's record in place.
-#[test]
-fn nat_rebinding_rekeys_the_child_sa_while_the_cluster_uses_the_old_record_format() {
-    let mut pair = connected(46);
-    let child = the_child(&pair);
-    pair.gateway.act_as_release_with(RecordFormat::Fourth);
-    pair.translate(elsewhere().ip());
-    pair.gateway.update_peer_address(pair.now, child, elsewhere());
-    pair.run_ms(25);
-    assert_eq!(pair.gateway.sas().next().unwrap().peer, elsewhere());
-    assert_ne!(place(&pair, child), elsewhere());
-    pair.take_over();
-    pair.run_ms(1_000);
-    assert_ne!(the_child(&pair), child);
-    assert_eq!(place(&pair, the_child(&pair)), elsewhere());
-    assert_agreement(&mut pair);
 }
 
 #[test]

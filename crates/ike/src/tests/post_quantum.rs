@@ -6,9 +6,7 @@ use super::access::{KINDS, connection_of, gateway, log_in, peer_for, verdict};
 use super::{CLIENT, assert_agreement, certificates, client, config, the_child, the_ike_sa};
 use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads, TransformType};
 use crate::testing::{self, ClientConfig, Network, Pair};
-use crate::{
-    Connection, Ike, IkeConfig, Outcome, Ppk, PreparedConnections, RecordFormat, Refusal, Verdict,
-};
+use crate::{Connection, Ike, IkeConfig, Outcome, Ppk, PreparedConnections, Refusal, Verdict};
 
 fn ppk(id: &str, key: &str, is_required: bool) -> Option<Ppk> {
     Some(Ppk { id: id.into(), key: key.as_bytes().into(), is_required })
@@ -92,14 +90,11 @@ fn initiated_tunnel_uses_the_common_ml_kem_in_the_handshake_and_in_both_rekeys()
 }
 
 #[test]
-fn optional_ml_kem_gets_its_own_proposal_if_it_is_configured_and_every_member_can_resume_it() {
+fn optional_ml_kem_gets_its_own_proposal_if_it_is_configured() {
     let configured = || pair_with("ke1_mlkem768-ke1_none", "ke1_none", None, 3);
-    for (mut pair, format, expected) in [
-        (configured(), RecordFormat::Newest, &[1, 0][..]),
-        (configured(), RecordFormat::Groups, &[0]),
-        (Pair::new(config(), client(), 3), RecordFormat::Newest, &[0, 0]),
-    ] {
-        pair.gateway.act_as_release_with(format);
+    for (mut pair, expected) in
+        [(configured(), &[1, 0][..]), (Pair::new(config(), client(), 3), &[0, 0])]
+    {
         initiate(&mut pair).unwrap();
         let request = &pair.sent[0].1.payload;
         let first = PayloadType(Header::parse(request).unwrap().1);

@@ -6,9 +6,7 @@ use holdfast_ipsec::{Selectors, TrafficSelector};
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{
-    AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, RecordFormat, Refusal,
-};
+use crate::{AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
 
 const IKE_SA_INIT: u8 = 34;
 const IKE_AUTH: u8 = 35;
@@ -285,16 +283,6 @@ fn tunnel_that_a_delayed_initial_contact_has_silently_displaced_is_reestablished
     pair.run_ms(100);
     let theirs = pair.client.children().next().unwrap();
     assert!(pair.committed.children.contains_key(&theirs.outbound_spi));
-}
-
-#[test]
-fn abandoned_reestablishment_leaves_no_record_for_an_earlier_release() {
-    let mut pair = with_delayed_request(IKE_AUTH, 5_000, false);
-    pair.gateway.set_record_format(RecordFormat::Groups);
-    assert!(pair.connect());
-    assert_agreement(&mut pair);
-    pair.run_ms(6_000);
-    assert_agreement(&mut pair);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests for connections that are renamed or missing in a new owner's configuration.
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
-use crate::{IkeConfig, OtherKey, RecordFormat};
+use crate::{IkeConfig, OtherKey};
 
 fn renamed() -> IkeConfig {
     let mut ours = config();
@@ -32,20 +32,6 @@ fn a_tunnel_survives_the_renaming_of_its_connection() {
     assert_eq!(pair.gateway.sas().next().unwrap().connection, "branch");
     pair.take_over_with(config());
     assert!(rekeys(&mut pair), "and back");
-}
-
-#[test]
-fn ike_sa_without_a_psk_fingerprint_follows_a_connection_rename_only_by_exact_remote_id() {
-    for named in [true, false] {
-        let mut pair = connected(731);
-        pair.gateway.act_as_release_with(RecordFormat::Fourth);
-        pair.gateway.check_liveness(pair.now, the_ike_sa(&pair)).unwrap();
-        pair.run_ms(100);
-        let mut ours = renamed();
-        ours.connections[0].remote_identity = named.then(|| client().identity);
-        pair.take_over_with(ours);
-        assert_eq!(rekeys(&mut pair), named);
-    }
 }
 
 #[test]

@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 use holdfast_eap::radius::SessionFilter;
 use holdfast_ipsec::TrafficSelector;
 
-use super::access::{KINDS, connection_of, gateway, log_in, log_in_at, peer_for, verdict};
+use super::access::{KINDS, connection_of, gateway, log_in, peer_for, verdict};
+use super::early_records::{without_evidence, without_groups};
 use super::logins::{Directory, Scene, bob, device};
 use super::user_groups::{dana, finished, for_groups, refusal};
 use super::{CLIENT, client, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, OTHER_CA, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
-    IkeConfig, Overlap, OverlapKind, RecordFormat, Refusal, RemoteAuth, Verdict,
-    overlaps_of_restricted,
+    IkeConfig, Overlap, OverlapKind, Refusal, RemoteAuth, Verdict, overlaps_of_restricted,
 };
 
 const NEXT_DOOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
@@ -139,10 +139,10 @@ fn narrowing_the_sources_ends_a_session_instead_of_moving_it_to_an_alternative()
 
 #[test]
 fn adding_allowed_sources_ends_the_sessions_of_peers_elsewhere() {
-    for format in [RecordFormat::Accounts, RecordFormat::Logins, RecordFormat::Newest] {
+    for recorded in [without_evidence, without_groups, std::convert::identity] {
         for (network, wanted) in [(CLIENT, Verdict::Stays), (ELSEWHERE, Verdict::Ends)] {
-            let mut pair = log_in_at(format, gateway(&["psk"]), client());
-            assert_eq!(verdict(&mut pair, &restricted(&["psk"], network)), wanted, "{format:?}");
+            let mut pair = recorded(log_in(gateway(&["psk"]), client()));
+            assert_eq!(verdict(&mut pair, &restricted(&["psk"], network)), wanted);
         }
     }
 }

@@ -9,7 +9,7 @@ use super::the_ike_sa;
 use super::user_groups::refusal;
 use crate::testing::Pair;
 use crate::testing::certificates::UNIX_S;
-use crate::{AccessPolicy, IkeConfig, LoginRules, PreparedUsers, Refusal, Verdict};
+use crate::{AccessPolicy, IkeConfig, PreparedUsers, Refusal, Verdict};
 
 fn with_alice(disabled: bool, expires_in_s: Option<u64>) -> IkeConfig {
     let mut config = gateway(&["eap alice", "eap", "radius"]);
@@ -123,9 +123,7 @@ fn state_of_a_user_follows_the_account_and_the_clock() {
     let states =
         [(false, Some(1)), (false, Some(0)), (true, None)].map(|(disabled, expires_in_s)| {
             let users = with_alice(disabled, expires_in_s).users;
-            AccessPolicy::new(Vec::new(), users, LoginRules::Current)
-                .at_time(UNIX_S)
-                .state_of_user("alice")
+            AccessPolicy::new(Vec::new(), users).at_time(UNIX_S).state_of_user("alice")
         });
     assert_eq!(states, ["enabled", "expired", "disabled"]);
 }

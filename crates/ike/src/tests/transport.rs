@@ -6,7 +6,7 @@ use holdfast_ipsec::{ChildSaParameters, Mode, Selectors, TrafficSelector};
 
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::{Client, ClientConfig, Pair};
-use crate::{IkeConfig, Outcome, RecordFormat, Refusal};
+use crate::{IkeConfig, Outcome, Refusal};
 
 /// The private address of a host behind the NAT, and the NAT's public address.
 const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
@@ -183,22 +183,5 @@ fn a_second_host_behind_the_same_nat_does_not_get_transport_mode() {
         assert!(pair.connect());
         pair.run_ms(100);
         assert!(pair.client.children().all(|child| child.mode.is_transport()));
-    }
-}
-
-#[test]
-fn ike_sa_record_version_depends_on_the_cluster_format_and_on_transport_mode() {
-    use RecordFormat::{Fourth, Newest, Sixth};
-    for (known, transport, version) in
-        [(Fourth, false, 2), (Fourth, true, 4), (Sixth, false, 5), (Newest, false, 7)]
-    {
-        let mut host = host(CLIENT);
-        host.transport = transport;
-        let mut pair = Pair::new(allowing(&[(CLIENT, 32)]), host, 87);
-        pair.gateway.act_as_release_with(known);
-        assert!(pair.connect());
-        pair.run_ms(100);
-        let record = pair.committed.ike_sas.values().next().unwrap().as_bytes();
-        assert_eq!(record[..2], [0, version]);
     }
 }

@@ -8,16 +8,17 @@ use holdfast_eap::radius::Authorization;
 use holdfast_eap::testing::Peer;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 
-use super::access::{connection, connection_of, gateway, log_in, log_in_at, peer_for, verdict};
+use super::access::{connection, connection_of, gateway, log_in, peer_for, verdict};
 use super::crowd::{Crowd, MSK};
 use super::devices::at;
+use super::early_records::without_groups;
 use super::logins::{Directory, Scene, bob, device, laptop};
 use super::{CLIENT, certificates, the_ike_sa};
 use crate::testing::certificates::{CA, STAFF, STAFF_CA, UNIX_S, credential, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
-    AddressPool, Connection, Groups, Identity, IkeConfig, RecordFormat, Refusal, RefusedPeer,
-    Remark, RemoteAuth, Verdict,
+    AddressPool, Connection, Groups, Identity, IkeConfig, Refusal, RefusedPeer, Remark, RemoteAuth,
+    Verdict,
 };
 
 /// Returns a gateway configuration with one connection for each of `names`, all with the
@@ -250,22 +251,15 @@ fn user_groups_survive_a_failover_just_before_the_end_of_the_eap_login_and_an_ik
 }
 
 #[test]
-fn old_record_format_omits_user_groups_so_the_session_ends_once_a_connection_needs_them() {
+fn session_whose_record_lacks_the_groups_ends_once_a_connection_needs_them() {
     for kind in ["radius", "eap-tls", "certificate"] {
         let config = for_groups(kind, &["all"]);
         let pair = || {
-            let mut scene = match kind {
-                "radius" => by_radius(config.clone(), &["staff"]),
-                "eap-tls" => by_tls(config.clone()),
-                _ => return log_in_at(RecordFormat::Logins, config.clone(), dana()),
-            };
-            scene.pair.gateway.act_as_release_with(RecordFormat::Logins);
-            scene.run(5_000, |pair| {
-                let mut records = pair.committed.ike_sas.values().map(SecretBytes::as_bytes);
-                assert!(records.all(|it| !it.windows(4).any(|part| part == b"taff")));
-                pair.client.established()
-            });
-            finished(scene)
+            without_groups(match kind {
+                "radius" => finished(by_radius(config.clone(), &["staff"])),
+                "eap-tls" => finished(by_tls(config.clone())),
+                _ => log_in(config.clone(), dana()),
+            })
         };
         let mut old = pair();
         let record = old.committed.ike_sas[&the_ike_sa(&old)].as_bytes();

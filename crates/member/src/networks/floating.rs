@@ -156,7 +156,6 @@ impl Context {
             common: traffic.addresses.common,
             own: traffic.own_endpoint(),
             separate: traffic.configured_commons().iter().map(|it| it.address).collect(),
-            redirects_children: self.level() >= level::NAT,
             // Azure's load balancer passes only TCP and UDP.
             forces_udp: traffic.addresses.moved_by == MovedBy::Probe,
         })

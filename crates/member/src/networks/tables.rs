@@ -96,6 +96,8 @@ pub(crate) struct TablesKeeper {
     pub(crate) balancer: Balancer,
     pub(crate) nat: NatKeeper,
     generation: u64,
+    /// The feature level whose defaults the tables have.
+    level: u32,
     dirty: bool,
     /// Whether a Child SA has come into use since the forwarding tables were last published to the
     /// workers.
@@ -162,6 +164,7 @@ impl TablesKeeper {
             balancer: Balancer::new(config),
             nat: NatKeeper::new(config),
             generation: 0,
+            level: level::LEVEL,
             dirty: true,
             has_unpublished_sas: false,
             added_sas: 0,
@@ -311,6 +314,12 @@ impl TablesKeeper {
     pub(crate) fn note_ike_sa(&mut self, spi: IkeSpi, exists: bool) {
         // A removal can wait for the next generation that is published anyway.
         self.dirty |= self.ike_spis.set(spi.0, exists) && exists;
+    }
+
+    /// Has the tables published again if the cluster's feature level has changed.
+    pub(crate) fn follow_level(&mut self, level: u32) {
+        self.dirty |= self.level != level;
+        self.level = level;
     }
 
     /// Marks the workers' forwarding tables as changed, so that they are published again.

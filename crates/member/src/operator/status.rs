@@ -5,7 +5,6 @@
 use crate::config::SuccessionPolicy;
 use crate::context::Context;
 use crate::event::FAILING_OPEN;
-use crate::ike::compat::LevelNeeds;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::certificates::certificate_problems;
@@ -310,9 +309,9 @@ impl Member {
 
     /// Returns what `holdfast status` reports without counting it against the cluster's health.
     fn notices(&self, now: Nanos) -> Vec<Problem> {
-        let needs = level_needs(&self.cx).into_iter().flat_map(|it| it.notices(self.cx.level()));
-        needs
-            .chain(self.crls.notices(&self.cx, self.ike.unix_s(now)))
+        self.crls
+            .notices(&self.cx, self.ike.unix_s(now))
+            .into_iter()
             .chain(self.initiator.notices(&self.cx))
             .chain(self.tunnel_notices(now))
             .chain(self.targets.silence_notices(&self.cx.config))
@@ -489,18 +488,9 @@ fn voting_status(cx: &Context, id: MemberId) -> VotingStatus {
     }
 }
 
-/// Returns the feature levels that the connections need, once the cluster has chosen its own level.
-/// A new cluster does that before its first owner.
-fn level_needs(cx: &Context) -> Option<&LevelNeeds> {
-    cx.replica.state().owner().and(cx.config.lookups()).map(|it| &it.level_needs)
-}
-
 fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(Problem)) {
     if let Some(problem) = keeper.problem() {
         add(Problem::config_unusable(problem));
-    }
-    for problem in level_needs(cx).into_iter().flat_map(|it| it.problems(cx.level())) {
-        add(problem);
     }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)

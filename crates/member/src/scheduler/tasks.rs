@@ -147,6 +147,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
     tasks.walk(Walk::Disconnects, Always, |m| m.disconnects.due(), Member::advance_disconnects);
     sessions(tasks);
     tasks.watch(Always, never, |m, now| {
+        m.tables.follow_level(m.cx.level());
         m.run_ike();
         m.exchanges.log_peer_reports(&mut m.ike, &mut m.cx.out, now);
         m.conclude_renewals(now);

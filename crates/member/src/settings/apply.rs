@@ -54,16 +54,11 @@ impl Sweep {
         self.due
     }
 
-    fn begin(&mut self, mut withdrawn: Withdrawn) {
+    fn begin(&mut self, withdrawn: Withdrawn) {
         // A running pass is finished first. If every change restarted the pass, a stream of changes
         // would keep it from ever reaching the last SAs.
         let after = self.pass.take().and_then(|pass| pass.after);
         self.pass = Some(Pass { after, is_outdated: after.is_some(), searched_early: None });
-        // Only the names of the smaller set are inserted.
-        if withdrawn.selectors.len() > self.withdrawn.selectors.len() {
-            swap(&mut withdrawn.selectors, &mut self.withdrawn.selectors);
-        }
-        self.withdrawn.selectors.extend(withdrawn.selectors);
         self.withdrawn.users.extend(withdrawn.users);
     }
 
@@ -97,7 +92,7 @@ impl Sweep {
                 return;
             }
             pass.searched_early = Some(spi);
-            if rules.verdict(spi, record, &mut cx.budget, |_| Verdict::Stays) == Verdict::Ends {
+            if rules.verdict(spi, record, &mut cx.budget, || Verdict::Stays) == Verdict::Ends {
                 self.to_close.insert(spi);
             }
         }
@@ -128,8 +123,8 @@ impl Sweep {
             ike.follow_dpd_interval(now, ike_spi);
             ike.follow_user_expiry(now, ike_spi);
             // A standby has no SAs to judge, so it only finds withdrawn users.
-            let judge = |has_new_selectors| match is_owner {
-                true => ike.review(ike_spi, has_new_selectors),
+            let judge = || match is_owner {
+                true => ike.review(ike_spi),
                 false => Verdict::Stays,
             };
             let found = rules.verdict(spi, record, budget, judge);
@@ -159,9 +154,7 @@ impl Sweep {
             return;
         }
         withdrawn.users.clear();
-        // A standby keeps the changed selectors for the pass that it begins when it takes over.
         if is_owner {
-            withdrawn.selectors.clear();
             adaptations.forget_revisions(&mut cx.out, now, 0);
         }
         self.pass = None;
@@ -276,8 +269,7 @@ impl Keeper {
             || connection.is_some_and(|it| is_withdrawn_key(state, (spi, record), it, &none))
         {
             self.sweep.to_close.insert(spi);
-        } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
-        {
+        } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0)) != Verdict::Stays {
             self.sweep.suspects.insert(spi);
         } else if self.used > 0 {
             self.sweep.adaptations.check(ike, spi);
@@ -307,8 +299,7 @@ impl Member {
             true => std::mem::take(&mut parts.withdrawn.users),
             false => users.filter_map(|name| parts.withdrawn.users.take(name)).collect(),
         };
-        let selectors = std::mem::take(&mut parts.withdrawn.selectors);
-        let withdrawn = Withdrawn { selectors, users, keys: BTreeSet::new() };
+        let withdrawn = Withdrawn { users, keys: BTreeSet::new() };
         self.ike.swap_connections(&mut parts.connections);
         self.ike.set_credentials(shared.credentials.clone());
         self.ike.swap_users(&mut parts.users);
@@ -344,7 +335,6 @@ impl Member {
         self.settings.sweep.begin(withdrawn);
         let new = NewConfig {
             revision: generation,
-            level: parts.level,
             digests: &parts.digests,
             cas: &shared.cas,
             previous_services: &shared.services,
@@ -402,7 +392,7 @@ impl Member {
         {
             budget.spend(limits::CLOSING_STEPS);
             let spi = holdfast_ike::IkeSpi(spi);
-            let found = self.ike.review(spi, false);
+            let found = self.ike.review(spi);
             enforce(&mut self.ike, now, spi, found);
         }
         let (sweep, mut visited) = (&mut self.settings.sweep, Vec::new());

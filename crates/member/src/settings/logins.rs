@@ -2,7 +2,7 @@
 
 use crate::SharedConfig;
 use holdfast_api::UserLogin;
-use holdfast_ike::{AccessPolicy, LoginRules, RemoteAuth};
+use holdfast_ike::{AccessPolicy, RemoteAuth};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub fn user_logins(config: &SharedConfig, unix_s: u64) -> Vec<UserLogin> {
     let eap = config.connections.iter().filter(|it| matches!(it.remote_auth, RemoteAuth::Eap(_)));
     let connections = eap.map(|it| it.ike.clone()).collect();
-    let policy = AccessPolicy::new(connections, config.users.clone(), LoginRules::Current)
+    let policy = AccessPolicy::new(connections, config.users.clone())
         .with_groups(Arc::clone(&config.groups))
         .at_time(unix_s);
 

@@ -78,10 +78,9 @@ impl Count {
             budget.spend(limits::DECODING_STEPS);
 
             let (mut login, mut steps) = (None, 0);
-            let decide = |has_new_selectors| {
+            let decide = || {
                 let ike = holdfast_ike::IkeSpi(spi.0);
-                let found =
-                    forecast.judge(ike, record.state.as_bytes(), has_new_selectors, &mut steps);
+                let found = forecast.judge(ike, record.state.as_bytes(), &mut steps);
                 let (verdict, change) = found.unzip();
                 login = change.flatten();
                 // A login or an initiation that is under way ends with its connection.

@@ -22,7 +22,6 @@ use super::shards::ShardCheck;
 use crate::Connection;
 use crate::config::{Addresses, MemberConfig, SharedConfig};
 use crate::context::Context;
-use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
 use crate::nat::sites::Sites;
 use crate::networks::balancing::services::service_map;
 use crate::networks::measurements::Plan;
@@ -62,8 +61,6 @@ pub struct Lookups {
     pub(crate) sites: Sites,
     /// The pools that the owner watches, and the paths that it tests.
     pub(crate) measurements: Plan,
-    /// The feature levels that the connections need.
-    pub(crate) level_needs: LevelNeeds,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
     /// The distinct sets of trusted CAs, each with the name of the first connection that uses it.
@@ -105,7 +102,6 @@ impl Lookups {
             pins: Pins::of(connections),
             sites: Sites::of(connections),
             measurements: Plan::of(connections),
-            level_needs: LevelNeeds::of(connections),
         }
     }
 
@@ -219,9 +215,6 @@ pub(super) struct Preview {
 /// current data when the configuration is applied.
 #[derive(Debug)]
 pub(super) struct Parts {
-    /// The cluster feature level whose features the IKE connections in `connections` are restricted
-    /// to.
-    pub(super) level: u32,
     pub(super) connections: PreparedConnections,
     pub(super) users: PreparedUsers,
     pub(super) lookups: Arc<Lookups>,
@@ -327,7 +320,7 @@ impl Basis {
     /// Returns the rules for logins in use and in `shared`, which loses its connections and users.
     fn policies(&self, shared: &mut SharedConfig) -> [AccessPolicy; 2] {
         let policy = |connections, users: Arc<_>, groups| {
-            AccessPolicy::new(connections, users, login_rules(self.level))
+            AccessPolicy::new(connections, users)
                 .with_groups(Arc::clone(groups))
                 .in_shard(self.shard)
                 .at_time(self.unix_s)
@@ -356,8 +349,9 @@ impl Basis {
         let mut lookups = self.lookups(shared, users);
         lookups.tables.compare_with(&self.in_use.tables);
         Parts {
-            level: self.level,
-            connections: PreparedConnections::new(restrict_to_level(connections, self.level)),
+            connections: PreparedConnections::new(
+                connections.iter().map(|it| it.ike.clone()).collect(),
+            ),
             users: PreparedUsers::new(users.clone()),
             previous_terms: previous_terms(&self.in_use, &lookups),
             lookups: Arc::new(lookups),

@@ -18,8 +18,6 @@ const NAMES_PER_STEP: usize = 32;
 /// The permissions that a configuration change takes away, apart from whole connections.
 #[derive(Debug, Default)]
 pub(super) struct Withdrawn {
-    /// The names of the connections whose traffic selectors the configuration change modifies.
-    pub(super) selectors: BTreeSet<String>,
     /// The users whose sessions all end with the configuration change, even if the log records no
     /// revocation for them.
     pub(super) users: BTreeSet<String>,
@@ -30,13 +28,6 @@ pub(super) struct Withdrawn {
 impl Withdrawn {
     /// Returns the permissions that the configuration `after` takes away.
     pub(super) fn between(before: &Lookups, after: &SharedConfig) -> Self {
-        let has_changed = |new: &&crate::Connection| {
-            before
-                .connection(&new.name)
-                .is_some_and(|old| old.negotiable_ts() != new.negotiable_ts())
-        };
-        let selectors = after.connections.iter().filter(has_changed).map(|new| new.name.clone());
-
         // Both lists are sorted, and may have many thousands of users.
         let mut kept = after.users.iter().peekable();
         let users = before.users.iter().filter(|user| {
@@ -44,7 +35,7 @@ impl Withdrawn {
             kept.next_if(|(name, new)| *name == user.0 && new.password == user.1.password).is_none()
         });
         let users = users.map(|(name, _)| name.clone());
-        Self { selectors: selectors.collect(), users: users.collect(), keys: BTreeSet::new() }
+        Self { users: users.collect(), keys: BTreeSet::new() }
     }
 }
 
@@ -99,14 +90,13 @@ pub(super) struct Rules<'a, C> {
 
 impl<C: Borrow<Connection>> Rules<'_, C> {
     /// Returns whether the configuration lets a replicated IKE SA stay. The replicated state says
-    /// whether its password or its key was withdrawn, and `judge` decides everything else. `judge` is
-    /// passed whether the connection's traffic selectors have just changed.
+    /// whether its password or its key was withdrawn, and `judge` decides everything else.
     pub(super) fn verdict(
         &self,
         ike: IkeSpi,
         record: &IkeRecord,
         budget: &mut Budget,
-        judge: impl FnOnce(bool) -> Verdict,
+        judge: impl FnOnce() -> Verdict,
     ) -> Verdict {
         let Self { state, connections, index, withdrawn } = *self;
         let connection = index.find(connections, &record.connection);
@@ -120,7 +110,7 @@ impl<C: Borrow<Connection>> Rules<'_, C> {
         {
             return Verdict::Ends;
         }
-        judge(withdrawn.selectors.contains(&*record.connection))
+        judge()
     }
 }
 

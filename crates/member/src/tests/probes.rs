@@ -144,7 +144,6 @@ impl Lan {
         let digests = PeerDigests::of([0; 2], gateway, Default::default(), &traffic.ike.users);
         let new = NewConfig {
             revision: 2,
-            level: level::LEVEL,
             digests: &digests,
             cas: &Default::default(),
             previous_services: &[],

@@ -18,8 +18,11 @@ fn stored_certificate_path_is_small_and_malformed_encodings_are_rejected() {
         &issuing.pem,
     );
     let full = path_of(&root.trust(), &credential);
-    let mut bare = full.clone();
-    bare.forget_holder();
+    // Version 1 ends after the links.
+    let bytes = full.to_bytes();
+    let version_1 = |len| CertificatePath::from_bytes(&[&[1], &bytes[1..len]].concat());
+    let bare = (2..bytes.len()).find_map(version_1).unwrap();
+    assert!(bare.links == full.links && bare.holder().is_none());
     for (path, version, len_max) in [(bare, 1, 108), (full, 2, 180)] {
         let bytes = path.to_bytes();
         assert!(bytes[0] == version && bytes.len() <= len_max, "{}", bytes.len());

@@ -327,3 +327,20 @@ fn crl_in_a_certificate_file_rejects_only_the_certificates_that_it_lists() {
     let file = [ca, crl(&root, &[7]).as_bytes()].concat();
     assert_eq!(verdicts(&read(&file, &[&file]), &root), ONLY_7_REVOKED);
 }
+
+#[test]
+fn only_the_crl_of_another_root_is_known_to_revoke_none_of_a_cas_peers() {
+    let [own, other] = ["own", "other"].map(|name| TestCa::root(ca_parameters(name)));
+    let unconfigured = own.below(ca_parameters("issuing"));
+    for (list, wanted) in [
+        (crl(&own, &[]), false),
+        (crl(&own, &[7]), true),
+        (crl(&unconfigured, &[7]), true),
+        (crl(&other, &[7]), false),
+    ] {
+        let entries = [(&own, &[][..]), (&other, &[list.as_bytes()])]
+            .map(|(ca, crls)| CaEntry::new(&[ca.pem.as_bytes()], crls, true).unwrap());
+        let store = Arc::new(CaStore::new(entries.into()));
+        assert_eq!(Trust::of(&store, &[0]).has_revocations(), wanted, "{list}");
+    }
+}

@@ -1,8 +1,6 @@
 //! Peers that reach the cluster over IPv6.
 
 use super::*;
-use holdfast_cluster::level;
-use holdfast_ipsec::Mode;
 use holdfast_packet::{frame, icmpv6, ipv4, ipv6};
 
 fn setup() -> Setup {
@@ -50,50 +48,4 @@ fn icmpv6_packet_too_big_sets_the_path_mtu() {
     world.run_for_ms(100);
     let member = world.node(owner).expect("the member runs").member();
     assert_eq!(testing::path_mtus(member).get(&parameters.remote), Some(&1_300));
-}
-
-/// Restarts these members with a release that supports every feature level.
-fn upgrade(world: &mut World, members: &[u64]) {
-    for id in members.iter().copied().map(MemberId) {
-        world.edit(id, |config| config.level_max = u32::MAX);
-        world.restart(id, false).expect("the member starts");
-        world.run_for_ms(1_000);
-    }
-}
-
-/// Checks the fallback from transport mode to tunnel mode. The cluster does not negotiate a kind of
-/// SA until every member is known to be able to read its record.
-#[test]
-fn transport_mode_falls_back_to_tunnel_mode_until_all_nodes_are_known_to_support_it() {
-    let level_max = level::TRANSPORT - 1;
-    let mut world = world(Setup { transport: true, level_max, ..Setup::default() });
-    world.run_for_ms(500);
-    upgrade(&mut world, &[1, 2]);
-    let mut world = connect(world);
-    let modes = |world: &World| -> Vec<Mode> {
-        let state = world.node(owner(world)).expect("the member runs").member().state();
-        state.children().map(|child| child.parameters.mode).collect()
-    };
-    assert_eq!(modes(&world), [Mode::Tunnel]);
-    upgrade(&mut world, &[3]);
-    let now = world.now();
-    world.peers_mut()[0].delete_ike(now);
-    world.run_for_ms(500);
-    let mut world = connect(world);
-    assert_eq!(modes(&world), [Mode::Transport { checksum_change: 0 }]);
-    assert_invariants(&mut world);
-}
-
-#[test]
-fn ipv6_peers_cannot_connect_until_all_cluster_nodes_are_known_to_support_ipv6() {
-    let mut world = world(Setup { level_max: level::IPV6_OUTSIDE - 1, ..setup() });
-    world.run_for_ms(500);
-    upgrade(&mut world, &[1, 2]);
-    let now = world.now();
-    world.peers_mut()[0].connect(now);
-    world.run_for_ms(1_000);
-    assert!(!world.peers()[0].is_connected());
-    upgrade(&mut world, &[3]);
-    world.run_for_ms(4_000);
-    assert!(world.peers()[0].is_connected(), "the peer kept retransmitting");
 }

@@ -31,9 +31,6 @@ pub struct Admission {
     pub allowed_sources: Vec<AddressRange>,
     /// Whether an IKE SA ends when a certificate in its peer's path expires.
     pub disconnect_at_expiry: bool,
-    /// The feature level that the cluster must still reach before every member enforces the
-    /// connection's options. Until then, the connection refuses its peers.
-    pub awaited_level: Option<u32>,
 }
 
 impl Admission {
@@ -125,8 +122,8 @@ impl Applicant<'_> {
     }
 
     /// Returns whether the peer is in one of the user groups that `connection` requires, which is
-    /// true if it requires none. Returns `None` if the peer's groups are unknown, because it logged
-    /// in below cluster feature level 17.
+    /// true if it requires none. Returns `None` if the peer's groups are unknown, because an early
+    /// release did not record them.
     pub(super) fn is_in_group_of(&self, connection: &Connection, peer: Proven<'_>) -> Option<bool> {
         let wanted = &connection.admission.groups;
         if wanted.is_empty() {

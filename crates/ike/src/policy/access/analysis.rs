@@ -1,11 +1,10 @@
-//! Analysis for `config check`: finds connections that no peer can match, what happens to the peers
-//! that a connection refuses for their addresses, and peers whose connection changes after an
-//! upgrade.
+//! Analysis for `config check`: finds connections that no peer can match, and what happens to the
+//! peers that a connection refuses for their addresses.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
-use holdfast_eap::{Account, Offer, normal_name};
+use holdfast_eap::{Offer, normal_name};
 
 use super::rules::Breadth;
 use crate::policy::config::{Connection, Identity};
@@ -14,18 +13,6 @@ use crate::policy::credentials::RemoteAuth;
 /// The most alternatives that are examined for one restricted connection, so that thousands of sites
 /// that differ only in `allowed_sources` do not yield millions of pairs.
 const OVERLAPS_MAX: usize = 16;
-
-/// A change in which connection some peers get once all cluster members are upgraded to feature
-/// level 15. Both fields are indices into the list of connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reassignment {
-    /// The index of the connection that the affected peers get after the cluster's upgrade to
-    /// feature level 15.
-    pub connection: usize,
-    /// The index of the connection that the affected peers get before the cluster's upgrade to
-    /// feature level 15, when the first match in the file wins.
-    pub previous: usize,
-}
 
 /// A connection that also accepts peers of a connection with `allowed_sources` or `common`. The
 /// numbers are indices into the list of connections.
@@ -128,18 +115,6 @@ impl<'a> Audience<'a> {
                 || other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it)))
     }
 
-    /// Returns whether one peer can have an identity, an address and a key or CA that both
-    /// connections admit.
-    fn overlaps(&self, other: &Self) -> bool {
-        // No cluster below level 15 has had a connection with these conditions.
-        let is_old = |it: &Self| it.connection.admission.includes(&super::Admission::default());
-        self.shares_identity(other)
-            && is_old(self)
-            && is_old(other)
-            && self.connection.common.is_none_or(|common| other.connection.is_at(common))
-            && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
-    }
-
     fn shares_identity(&self, other: &Self) -> bool {
         match (&self.identity, &other.identity) {
             _ if self.domain.as_ref().zip(other.domain.as_ref()).is_some_and(|(a, b)| a != b) => {
@@ -178,12 +153,6 @@ impl<'a> Audience<'a> {
 
     fn exact_identity(&self) -> Option<&Identity> {
         self.identity.as_ref().filter(|it| !matches!(it, Identity::Pattern(_)))
-    }
-
-    /// Returns whether the connection's `remote_id` matches other peers from cluster feature
-    /// level 15 on, because wildcards and prefixes in it are no longer taken literally.
-    const fn is_reinterpreted(&self) -> bool {
-        self.connection.previous_remote_id.is_some()
     }
 }
 
@@ -257,43 +226,4 @@ pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Ov
         }
     }
     found
-}
-
-/// Returns the connections that some peers will get instead of their current one when the cluster
-/// reaches feature level 15, from which the most specific connection wins rather than the first.
-#[must_use]
-pub fn changed_by_level(
-    connections: &[impl Borrow<Connection>],
-    users: &BTreeMap<String, Account>,
-) -> Vec<Reassignment> {
-    let all: Vec<Audience<'_>> = connections.iter().map(|it| Audience::of(it.borrow())).collect();
-    let places = by_identity(&all);
-    let changes = all.iter().enumerate().filter_map(|(connection, new)| {
-        let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {
-            (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
-            (Kind::Radius, Kind::Password) => !users.is_empty(),
-            // Of two equally narrow connections, the first in the file wins.
-            _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
-        };
-        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to
-        // later connections.
-        let searched = if new.is_reinterpreted() { all.len() } else { connection };
-        let is_previous = |place: &usize| {
-            let old = all.get(*place);
-            old.is_some_and(|old| {
-                !old.is_reinterpreted() && loses(*place, old) && old.overlaps(new)
-            })
-        };
-        let first_with = |identity| {
-            let mut earlier =
-                places.get(&identity)?.iter().copied().take_while(|it| *it < searched);
-            earlier.find(is_previous)
-        };
-        let previous = match new.exact_identity() {
-            Some(own) => [Some(own), None].into_iter().filter_map(first_with).min(),
-            None => (0..searched).find(is_previous),
-        }?;
-        Some(Reassignment { connection, previous })
-    });
-    changes.collect()
 }

@@ -109,7 +109,7 @@ impl Authenticated {
     }
 
     /// Returns the encoded identity for the IKE SA's record. A domain that the evidence holds is
-    /// left out, because members below feature level 20 compare identities without it.
+    /// left out, because [`identity_of`](crate::identity_of) returns the name without it.
     pub(crate) fn recorded_identity(&self) -> Vec<u8> {
         match self.name_with_domain() {
             Some(name) => Identity::named(name.short()).emit(),

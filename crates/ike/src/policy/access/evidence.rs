@@ -28,7 +28,7 @@ pub(crate) struct Authenticated {
     /// A fingerprint of the post-quantum pre-shared key that the peer proved, if it used one.
     pub(crate) ppk_fingerprint: Option<SecretBytes>,
     /// The method by which the peer authenticated and the address that it connected to. `None` if
-    /// the peer logged in below cluster level 15, which did not record them.
+    /// an early release did not record them; see [`super::without_evidence`].
     pub(crate) login: Option<Arc<Login>>,
 }
 
@@ -40,8 +40,8 @@ pub(crate) struct Login {
     /// The address of ours that the peer connected to; `None` if we initiated, and so chose the
     /// connection ourselves.
     pub(crate) at: Option<IpAddr>,
-    /// The peer's outer address when it began to log in; `None` if it logged in below cluster level
-    /// 17.
+    /// The peer's outer address when it began to log in; `None` if an early release did not
+    /// record it.
     pub(crate) from: Option<IpAddr>,
     /// Whether this or an earlier owner has found that a certificate in the peer's chain has
     /// expired.
@@ -65,7 +65,7 @@ pub(crate) enum Evidence {
         name: String,
         is_name_proven: bool,
         /// The user's groups according to the RADIUS server, trimmed and in lower case; `None` if
-        /// the peer logged in below cluster level 17.
+        /// an early release did not record them.
         groups: Option<Vec<String>>,
     },
     /// The peer authenticated with EAP-TLS. The certificate path is missing if a cluster member of
@@ -97,16 +97,6 @@ impl Evidence {
         match self {
             Self::Certificate(path) | Self::Tls(Some(path)) => path.holder(),
             _ => None,
-        }
-    }
-
-    /// Removes the peer's RADIUS groups and the details of its certificate's holder, which members
-    /// below cluster level 17 cannot read in an IKE SA record.
-    pub(super) fn forget_groups(&mut self) {
-        match self {
-            Self::Certificate(path) | Self::Tls(Some(path)) => path.forget_holder(),
-            Self::Server { groups, .. } => *groups = None,
-            Self::Key | Self::Password | Self::Tls(None) => {}
         }
     }
 
@@ -260,8 +250,7 @@ impl RecordWriter {
         self.optional(*at, Self::host);
     }
 
-    /// Writes to an IKE SA record the login details that are stored from cluster level 17 on: the
-    /// peer's address, whether its certificate has expired, and its RADIUS groups.
+    /// Writes the peer's address, whether its certificate has expired, and its RADIUS groups.
     pub(crate) fn admission(&mut self, from: IpAddr, login: &Login) {
         self.host(from);
         self.writer.u8(login.has_expired.into());
@@ -292,8 +281,7 @@ impl RecordReader<'_> {
         Ok(Login { evidence, at, from: None, has_expired: false })
     }
 
-    /// Reads from an IKE SA record the login details that are stored from cluster level 17 on: the
-    /// peer's address, whether its certificate has expired, and its RADIUS groups.
+    /// Reads the peer's address, whether its certificate has expired, and its RADIUS groups.
     pub(crate) fn admission(&mut self, login: &mut Login) -> Read<()> {
         (login.from, login.has_expired) = (Some(self.host()?), self.flag()?);
         let recorded = self.list(Self::text)?;

@@ -31,8 +31,8 @@ impl Authenticated {
     }
 
     /// Returns whether `connection` disconnects this peer because of its certificate's expiry. A
-    /// peer that logged in below cluster feature level 17 must log in again, because its expiry is
-    /// unknown and rekeying would keep it connected for ever.
+    /// peer whose record lacks the expiry must log in again, because rekeying would keep it connected
+    /// for ever.
     pub(super) fn is_expired_for(&self, connection: &Connection) -> bool {
         connection.admission.disconnect_at_expiry
             && matches!(connection.remote_auth, RemoteAuth::Certificate(_) | RemoteAuth::EapTls(_))
@@ -53,7 +53,7 @@ impl Ike {
 impl IkeSa {
     /// Returns the Unix time from which the peer's local user is refused.
     fn user_expiry(&self, settings: &Settings) -> Option<u64> {
-        settings.rules().account_of(self.authenticated.proven()?)?.expires_unix_s
+        settings.rules().account_of(&self.authenticated)?.expires_unix_s
     }
 
     /// Starts the timer for the expiry of the peer's certificate or user. If that time has passed,

@@ -24,8 +24,6 @@ pub(super) enum Restriction {
     Source(IpAddr),
     /// The peer connected to `reached`, but the connection is bound to `common`.
     CommonAddress { reached: IpAddr, common: IpAddr },
-    /// Not every member enforces the connection at the cluster's feature level.
-    FeatureLevel,
     /// The connection names the user with a Windows domain, and the user's domain is unknown.
     Domain,
     /// The peer has not used the PPK that the connection requires.
@@ -54,11 +52,6 @@ impl Objection<'_> {
                 Refusal::CommonAddressForbidden,
                 format!("a login at {reached}"),
                 format!("logins at {common} (see common)"),
-            ),
-            Restriction::FeatureLevel => (
-                Refusal::FeatureLevel,
-                String::new(),
-                "this peer only at a higher feature level (see `holdfast status`)".to_owned(),
             ),
             Restriction::Disabled => (
                 Refusal::ConnectionDisabled,
@@ -106,7 +99,6 @@ impl Connection {
         let is_site = |it: &Self| it.pool.is_none();
         primary.disabled
             && !self.disabled
-            && primary.admission.awaited_level.is_none()
             && is_site(self)
             && is_site(primary)
             && self.selects_no_more_than(primary)
@@ -150,9 +142,6 @@ impl<'a> Rules<'a> {
         if chosen.disabled {
             return Some(Objection { connection: chosen, restriction: Restriction::Disabled });
         }
-        if chosen.admission.awaited_level.is_some() {
-            return Some(Objection { connection: chosen, restriction: Restriction::FeatureLevel });
-        }
         if proof.lacks_ppk_of(chosen) {
             return Some(Objection { connection: chosen, restriction: Restriction::Ppk });
         }
@@ -170,23 +159,15 @@ impl<'a> Rules<'a> {
             return Some(Objection { connection, restriction: Restriction::Domain });
         }
         let limit = rules.named(&chosen.name).map(|(breadth, _)| breadth);
-        let narrower = rules.by_specificity(limit, identity, Some(evidence)).into_iter();
+        let narrower = rules.candidates(limit, identity, Some(evidence), None).into_iter();
         narrower.map(|(_, it)| it).filter(|it| selects(it)).find_map(|connection| {
             let elsewhere = at.zip(connection.common).filter(|(at, common)| at != common);
             let elsewhere =
                 elsewhere.map(|(reached, common)| Restriction::CommonAddress { reached, common });
             let source = applicant.forbidden_source(connection).map(Restriction::Source);
-            let is_misread = connection.is_misread_by(rules.login_rules);
-            let restriction = match source.or(elsewhere) {
-                Some(_) if chosen.selects_no_more_than(connection) => return None,
-                Some(restriction) => restriction,
-                None if is_misread || connection.admission.awaited_level.is_some() => {
-                    Restriction::FeatureLevel
-                }
-                // Below feature level 15, the first match in the file wins.
-                None => return None,
-            };
-            Some(Objection { connection, restriction })
+            let restriction = source.or(elsewhere)?;
+            let is_alternative = chosen.selects_no_more_than(connection);
+            (!is_alternative).then_some(Objection { connection, restriction })
         })
     }
 }

@@ -219,7 +219,6 @@ impl Forecast {
         &self,
         spi: IkeSpi,
         record: &[u8],
-        has_new_selectors: bool,
         steps: &mut usize,
     ) -> Option<(Verdict, Option<LoginChange<'_>>)> {
         let Ok(Record::Sa(sa)) = record::decode(Nanos::ZERO, spi, record) else { return None };
@@ -228,7 +227,7 @@ impl Forecast {
             return Some((Verdict::Stays, None));
         }
 
-        let verdict = self.after().rules().judge(&sa, has_new_selectors);
+        let verdict = self.after().rules().judge(&sa);
         let login = self.of_connected(&sa, steps).or_else(|| self.of_outvoted(&sa, steps));
         Some((verdict, login))
     }
@@ -299,7 +298,7 @@ impl Forecast {
             }
             _ => Party::Peer(identity.to_string()),
         };
-        // A login from before feature level 17 has recorded no groups.
+        // A login under an early release has recorded no groups.
         let is_certain = login.from.is_some() && ![from, to].contains(&Outcome::NeedsOtherSuite);
         let (from, to) = (from.connection(), to.connection());
         Some(LoginChange { party, from, to, is_certain, is_singled_out })

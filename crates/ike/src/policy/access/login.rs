@@ -55,8 +55,7 @@ impl Responder {
         peer.data = data;
         peer.verdicts.clone_from(&half_open.computed.verdicts);
         let (proof, connection, key) = by_auth_payload(&rules, half_open, sender, &peer, ppk)?;
-        let authenticated =
-            settings.record_login(proof, Some(half_open.own), half_open.remote.ip());
+        let authenticated = proof.with_addresses(Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key, keys }))
     }
 
@@ -87,8 +86,7 @@ impl Responder {
             return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
         let (proof, connection) = by_eap(&rules, half_open, sender, identity, evidence, ppk)?;
-        let authenticated =
-            settings.record_login(proof, Some(half_open.own), half_open.remote.ip());
+        let authenticated = proof.with_addresses(Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0, keys }))
     }
 
@@ -147,9 +145,7 @@ fn by_auth_payload<'a>(
             Ok((proof, key)) => Ok(Some((proof.with_ppk(ppk), key))),
             // This connection's CA issued the certificate, so the peer must not fall back to a
             // broader connection.
-            Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
-                if !rules.login_rules.lets_certificates_fall_through() =>
-            {
+            Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown)) => {
                 Err((FAILED, fault).into())
             }
             Err(fault) => {
@@ -214,18 +210,13 @@ fn proven_by_eap(rules: &Rules<'_>, success: &Success) -> Result<(Identity, Evid
     let name = &success.identity;
     Ok(match success.proof {
         // The user may have been removed since the password was checked.
-        Proof::Password
-            if rules.login_rules.checks_who_vouches() && !rules.users.contains_key(name) =>
-        {
+        Proof::Password if !rules.users.contains_key(name) => {
             return Err((FAILED, Refusal::AuthenticationFailed));
         }
         Proof::Password => (Identity::named(name), Evidence::Password),
         Proof::Server => {
             let is_name_proven = !success.terms.is_name_unproven;
-            let identity = match rules.login_rules.normalizes_user_names() {
-                true => Identity::of_radius_user(name, rules.index.default_domain.as_deref()),
-                false => Identity::named(name),
-            };
+            let identity = Identity::of_radius_user(name, rules.index.default_domain.as_deref());
             let groups: BTreeSet<String> =
                 success.terms.groups.iter().map(|it| normal_group(it)).collect();
             let groups = Some(groups.into_iter().collect());
@@ -286,12 +277,10 @@ fn by_eap<'a>(
     let (choice, skipped) =
         rules.choose_by_evidence(peer, None, &applicant, half_open.own, Some(half_open.suite));
     match choice {
-        Choice::Connection(connection, ())
-            if rules.login_rules.checks_who_vouches() && evidence.lacks_name_for(connection) =>
-        {
+        Choice::Connection(connection, ()) if evidence.lacks_name_for(connection) => {
             Err((FAILED, Refusal::NameUnproven).into())
         }
-        // The previous owner recorded this login just before the upgrade, without its groups.
+        // An early release recorded this login without its groups.
         Choice::Connection(connection, ())
             if applicant.is_in_group_of(connection, peer).is_none() =>
         {

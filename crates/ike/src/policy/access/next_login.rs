@@ -162,7 +162,7 @@ impl AccessPolicy {
     /// Returns the connections that admit a peer's identity and its kind of credentials.
     pub(super) fn relevant_to(&self, prospect: &Prospect) -> Vec<&Connection> {
         let Some((identity, evidence)) = prospect.proof.proven() else { return Vec::new() };
-        let admitting = self.rules().by_specificity(None, identity, Some(evidence)).into_iter();
+        let admitting = self.rules().candidates(None, identity, Some(evidence), None).into_iter();
         admitting.map(|(_, it)| it).filter(|it| it.has_method_of(evidence)).collect()
     }
 

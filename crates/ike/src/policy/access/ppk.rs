@@ -80,7 +80,7 @@ impl<'a> Rules<'a> {
     ) -> Result<(Option<&'a Ppk>, &'r [u8]), Refused> {
         let Some(named) = request.notify(NotifyType::PPK_IDENTITY) else { return Ok((None, auth)) };
         let id = named.data.strip_prefix(&[PPK_ID_FIXED]);
-        let connections = self.by_specificity(None, identity, evidence);
+        let connections = self.candidates(None, identity, evidence, None);
         let mut ppks = connections.iter().filter_map(|(_, it)| it.ppk.as_ref());
         match (ppks.find(|it| Some(&*it.id) == id), request.notify(NotifyType::NO_PPK_AUTH)) {
             (Some(ppk), _) => Ok((Some(ppk), auth)),

@@ -10,7 +10,7 @@ use holdfast_ipsec::Spi;
 
 use super::evidence::{Authenticated, Evidence, Login};
 use super::groups::Groups;
-use super::rules::{Choice, ConnectionIndex, LoginRules, Rules, admits};
+use super::rules::{Choice, ConnectionIndex, Rules, admits};
 use crate::context::SaContext;
 use crate::policy::config::Connection;
 use crate::policy::ike_suites::Suites;
@@ -41,7 +41,6 @@ pub struct AccessPolicy {
     users: Arc<BTreeMap<String, Account>>,
     user_names: UserNames,
     groups: Arc<Groups>,
-    login_rules: LoginRules,
     shard: Option<u8>,
     local_addresses: Option<LocalAddresses>,
     unix_s: u64,
@@ -53,7 +52,6 @@ impl AccessPolicy {
     pub fn new(
         connections: Vec<Connection>,
         users: impl Into<Arc<BTreeMap<String, Account>>>,
-        login_rules: LoginRules,
     ) -> Self {
         // The index of names only tells local users from RADIUS users, and is slow to build.
         let users = users.into();
@@ -69,7 +67,6 @@ impl AccessPolicy {
             users,
             user_names,
             groups: Arc::default(),
-            login_rules,
             shard: None,
             local_addresses: None,
             unix_s: 0,
@@ -107,14 +104,13 @@ impl AccessPolicy {
     }
 
     pub(super) fn rules(&self) -> Rules<'_> {
-        let Self { connections, index, users, user_names, groups, login_rules, shard, .. } = self;
+        let Self { connections, index, users, user_names, groups, shard, .. } = self;
         Rules {
             connections,
             index,
             users,
             user_names,
             groups,
-            login_rules: *login_rules,
             shard: *shard,
             local_addresses: self.local_addresses.as_ref(),
             unix_s: self.unix_s,
@@ -123,7 +119,7 @@ impl AccessPolicy {
 }
 
 impl Rules<'_> {
-    pub(crate) fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
+    pub(crate) fn judge(&self, sa: &IkeSa) -> Verdict {
         // An SA that was rekeyed or disconnected no longer grants access.
         if sa.phase != Phase::Established && sa.children.is_empty() {
             return Verdict::Stays;
@@ -143,9 +139,6 @@ impl Rules<'_> {
         }
         if connection.name != proof.connection {
             return Verdict::Moves(connection.name.clone());
-        }
-        if proof.login.is_none() && !has_new_selectors {
-            return Verdict::Stays;
         }
         // With its pool address the peer could otherwise ask for a new Child SA.
         if !connection.includes_lease_of(sa) {
@@ -185,14 +178,7 @@ impl Rules<'_> {
             return None;
         }
         if let (Some((_, initiated)), None) = (present, at) {
-            // The gateway initiates from `common` only if that has the peer's IP version.
-            let common = initiated.common.filter(|it| it.is_ipv4() == source.is_ipv4());
-            let mut used = sa.children.values().map(|child| child.parameters.local);
-            let may_move =
-                |ends| self.local_addresses.is_some_and(|it| it.are_interchangeable(ends));
-            return used
-                .all(|own| common.is_none_or(|it| it == own || may_move([it, own])))
-                .then_some(initiated);
+            return self.is_at_local_address_of(initiated, sa).then_some(initiated);
         }
         let limit = present.map(|(breadth, _)| breadth);
         let candidates = self.candidates(limit, identity, Some(evidence), *at);
@@ -218,6 +204,15 @@ impl Rules<'_> {
         };
         self.objection(&sa.authenticated, &applicant, chosen, *at).is_none().then_some(chosen)
     }
+
+    /// Returns whether the Child SAs of an IKE SA are at the address to which `connection` is bound.
+    pub(super) fn is_at_local_address_of(&self, connection: &Connection, sa: &IkeSa) -> bool {
+        // The gateway initiates from `common` only if that has the peer's IP version.
+        let common = connection.common.filter(|it| it.is_ipv4() == sa.path.remote.is_ipv4());
+        let mut used = sa.children.values().map(|child| child.parameters.local);
+        let may_move = |ends| self.local_addresses.is_some_and(|it| it.are_interchangeable(ends));
+        used.all(|own| common.is_none_or(|it| it == own || may_move([it, own])))
+    }
 }
 
 impl IkeSa {
@@ -231,14 +226,12 @@ impl IkeSa {
     pub(crate) fn follow_renamed_connection(&mut self, cx: &mut SaContext<'_>) {
         let rules = cx.settings.rules();
         if rules.named(self.authenticated.connection()).is_none()
-            && let Verdict::Moves(connection) = rules.judge(self, false)
+            && let Verdict::Moves(connection) = rules.judge(self)
         {
             cx.sas.change_connection(self, connection);
             // Record the new name. Otherwise the next owner could only find the connection by its
             // key, which may have changed by then.
-            if self.authenticated.login.is_some() {
-                cx.out.step.dirty.insert(self.local_spi);
-            }
+            cx.out.step.dirty.insert(self.local_spi);
         }
     }
 

@@ -11,19 +11,9 @@ use holdfast_eap::{Account, Offer, UserNames, normal_name};
 use super::admission::Applicant;
 use super::evidence::{Authenticated, Evidence};
 use super::groups::Groups;
-use crate::RecordFormat;
 use crate::context::Settings;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
-
-/// The generation of the rules by which a peer logs in and gets its connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoginRules {
-    /// The rules below cluster feature level 15: a peer gets the first match in the file.
-    Legacy,
-    /// A peer gets the most specific connection that accepts what it has proved.
-    Current,
-}
 
 /// A measure of how many peers a connection matches. The narrowest connection that accepts a peer
 /// wins. The fields are in order of significance.
@@ -183,7 +173,6 @@ pub(crate) struct Rules<'a> {
     pub(super) users: &'a BTreeMap<String, Account>,
     pub(super) user_names: &'a UserNames,
     pub(super) groups: &'a Groups,
-    pub(super) login_rules: LoginRules,
     pub(super) shard: Option<u8>,
     pub(super) local_addresses: Option<&'a crate::LocalAddresses>,
     /// The Unix time at which users' expiry is judged.
@@ -198,34 +187,22 @@ impl Settings {
             users: &self.config.users,
             user_names: &self.user_names,
             groups: &self.config.groups,
-            login_rules: self.login_rules,
             shard: self.config.shard,
             local_addresses: self.local_addresses.as_ref(),
             unix_s: self.clock.1,
         }
     }
+}
 
-    /// Completes the authentication details that are stored with a new IKE SA. `at` is the address
-    /// that the peer connected to, if the peer initiated, and `from` is the peer's own address.
-    pub(crate) fn record_login(
-        &self,
-        mut proof: Authenticated,
-        at: Option<IpAddr>,
-        from: IpAddr,
-    ) -> Authenticated {
-        proof.login = proof.login.filter(|_| self.login_rules.keeps_evidence());
-        if let Some(login) = &mut proof.login {
+impl Authenticated {
+    /// Completes the details that are stored with a new IKE SA. `at` is the address that the peer
+    /// connected to, if the peer initiated, and `from` is the peer's own address.
+    pub(crate) fn with_addresses(mut self, at: Option<IpAddr>, from: IpAddr) -> Self {
+        if let Some(login) = &mut self.login {
             let login = Arc::make_mut(login);
-            login.at = at;
-            match self.record_format {
-                RecordFormat::Groups
-                | RecordFormat::Hybrid
-                | RecordFormat::Liveness
-                | RecordFormat::Newest => login.from = Some(from),
-                _ => login.evidence.forget_groups(),
-            }
+            (login.at, login.from) = (at, Some(from));
         }
-        proof
+        self
     }
 }
 
@@ -255,9 +232,9 @@ impl<'a> Rules<'a> {
         Ok(if narrowest.is_some() { Choice::Unsuitable } else { Choice::None })
     }
 
-    /// Returns the configured connections that admit the peer `identity` at our address `at`, the
-    /// most specific first. `limit` is a rank in that order; if it is given, only connections that
-    /// are more specific are returned.
+    /// Returns the configured connections that admit the peer `identity` at our address `at`, or at any
+    /// address, the most specific first. `limit` is a rank in that order; if it is given, only
+    /// connections that are more specific are returned.
     pub(super) fn candidates(
         &self,
         limit: Option<Breadth>,
@@ -265,34 +242,16 @@ impl<'a> Rules<'a> {
         evidence: Option<&Evidence>,
         at: Option<IpAddr>,
     ) -> Vec<Candidate<'a>> {
-        let mut all = match self.login_rules {
-            LoginRules::Legacy => self.in_file_order(identity),
-            LoginRules::Current => self.by_specificity(limit, identity, evidence),
-        };
-        all.retain(|(_, it)| at.is_none_or(|at| it.is_at(at)));
-        all
-    }
-
-    /// Returns the connections that admit the peer `identity` at any of our addresses, the most
-    /// specific first, whatever the cluster's feature level is. See [`Self::candidates`] for `limit`.
-    pub(super) fn by_specificity(
-        &self,
-        limit: Option<Breadth>,
-        identity: &Identity,
-        evidence: Option<&Evidence>,
-    ) -> Vec<Candidate<'a>> {
         let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
         let all = exact.chain(&self.index.broad).filter_map(|place| self.candidate(*place));
         let narrow = all.take_while(|(breadth, _)| limit.is_none_or(|limit| *breadth < limit));
-        narrow.filter(|(_, it)| admits(it, identity, evidence)).collect()
+        let reached = narrow.filter(|(_, it)| at.is_none_or(|at| it.is_at(at)));
+        reached.filter(|(_, it)| admits(it, identity, evidence)).collect()
     }
 
     /// Returns the number of connections that the login of `identity` examines.
     pub(super) fn search_len(&self, identity: &Identity) -> usize {
-        match self.login_rules {
-            LoginRules::Legacy => self.connections.len(),
-            LoginRules::Current => self.index.broad.len() + self.with_name_of(identity).count(),
-        }
+        self.index.broad.len() + self.with_name_of(identity).count()
     }
 
     /// Returns the connections whose exact `remote_id` may be `identity`, in any Windows domain.
@@ -325,9 +284,7 @@ impl<'a> Rules<'a> {
         at: IpAddr,
     ) -> bool {
         let evidence = proof.login.as_deref().map(|login| &login.evidence);
-        let Some(evidence @ Evidence::Certificate(_)) =
-            evidence.filter(|_| !self.login_rules.lets_certificates_fall_through())
-        else {
+        let Some(evidence @ Evidence::Certificate(_)) = evidence else {
             return false;
         };
         let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
@@ -368,7 +325,7 @@ impl<'a> Rules<'a> {
                 path.as_ref().is_none_or(|path| trust.still_trusts(path))
             }
             (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(offer)) => {
-                !rules.login_rules.checks_who_vouches() || rules.takes_user(*offer, evidence, at)
+                rules.takes_user(*offer, evidence, at)
             }
             _ => false,
         }
@@ -377,11 +334,10 @@ impl<'a> Rules<'a> {
     /// Returns whether a connection with `auth = "eap"` leaves all RADIUS users to another connection.
     pub(super) fn has_only_local_users(&self, connection: &Connection) -> bool {
         connection.offer() == Some(Offer::PasswordsOrRelay)
-            && self.login_rules.checks_who_vouches()
             && self.index.radius_at.iter().any(|it| it.is_none() || *it == connection.common)
     }
 
-    fn takes_user(&self, offer: Offer, evidence: &Evidence, at: Option<IpAddr>) -> bool {
+    pub(super) fn takes_user(&self, offer: Offer, evidence: &Evidence, at: Option<IpAddr>) -> bool {
         match (evidence, offer) {
             (Evidence::Password, Offer::Passwords | Offer::PasswordsOrRelay)
             | (Evidence::Server { .. }, Offer::Relay) => true,

@@ -7,13 +7,12 @@ use std::net::SocketAddr;
 
 use holdfast_eap::Account;
 
-use super::admission::Proven;
 use super::evidence::{Authenticated, Evidence};
 use super::next_login::Prospect;
 use super::review::AccessPolicy;
 use super::rules::Rules;
 use crate::diagnostics::refused::{RefusedPeer, shortened};
-use crate::{NegotiationPhase, Refusal};
+use crate::{Connection, NegotiationPhase, Refusal, RemoteAuth};
 
 impl AccessPolicy {
     /// Returns `enabled`, `disabled` or `expired`, as a login of this local user would find it.
@@ -29,21 +28,28 @@ impl AccessPolicy {
 
 impl<'a> Rules<'a> {
     /// Returns the local account that has the name of a peer with a password or a RADIUS login.
-    pub(super) fn account_of(&self, (identity, evidence): Proven<'_>) -> Option<&'a Account> {
-        let name = match evidence {
-            Evidence::Password => identity.plain(),
-            Evidence::Server { name, .. } => name.clone(),
-            Evidence::Key | Evidence::Certificate(_) | Evidence::Tls(_) => return None,
+    pub(super) fn account_of(&self, proof: &Authenticated) -> Option<&'a Account> {
+        let takes_users = |it: &Connection| matches!(it.remote_auth, RemoteAuth::Eap(_));
+        let name = match proof.proven() {
+            Some((_, Evidence::Password | Evidence::Server { .. })) => proof.account_name(),
+            // Without evidence, only its connection shows that a peer is not a user.
+            None if self.named(&proof.connection).is_none_or(|(_, it)| takes_users(it)) => {
+                proof.account_name()
+            }
+            _ => return None,
         };
+        self.account_named(&name)
+    }
 
+    pub(super) fn account_named(&self, name: &str) -> Option<&'a Account> {
         // A session can outlive a respelling of its user's name.
-        let respelled = || self.user_names.find(self.users, &name).map(|(_, account)| account);
-        self.users.get(&name).or_else(respelled)
+        let respelled = || self.user_names.find(self.users, name).map(|(_, account)| account);
+        self.users.get(name).or_else(respelled)
     }
 
     /// Returns why the account of a peer may not be used.
     pub(super) fn suspension(&self, proof: &Authenticated) -> Option<Refusal> {
-        let account = self.account_of(proof.proven()?)?;
+        let account = self.account_of(proof)?;
         if account.disabled {
             return Some(Refusal::UserDisabled);
         }

@@ -83,7 +83,6 @@ mod tests {
             groups: vec!["admins".into(), "staff".into()],
             allowed_sources: vec![network(198), network(203)],
             disconnect_at_expiry: true,
-            awaited_level: None,
         };
         let places = [PeerAddress::Ip(address.into()), PeerAddress::Name("a.example".into())];
         assert_eq!(groups(&open, &[]), None);
