@@ -48,9 +48,8 @@ enum State {
     },
     Up {
         channel: Box<Channel>,
-        /// The number of heartbeats since the member's last list. `None` until the first list,
-        /// because members of earlier releases answer no heartbeat.
-        unanswered: Option<u32>,
+        /// The number of heartbeats since the member's last list.
+        unanswered: u32,
     },
 }
 
@@ -145,7 +144,7 @@ impl Links {
                 State::Up { channel, .. } | State::Connecting { previous: Some(channel), .. }
                     if channel.certificate().is_some_and(|it| credentials.trusts(it)) =>
                 {
-                    State::Up { channel, unanswered: None }
+                    State::Up { channel, unanswered: 0 }
                 }
                 _ => continue,
             };
@@ -188,7 +187,7 @@ impl Links {
     pub(crate) fn send_heartbeat(&mut self, now: Nanos, report: Option<FromTargetBody>) {
         let message = FromTarget { body: report };
         for token in self.tokens(Link::is_up) {
-            if let Some(Link { state: State::Up { unanswered: Some(count), .. }, .. }) =
+            if let Some(Link { state: State::Up { unanswered: count, .. }, .. }) =
                 self.links.get_mut(&token)
             {
                 *count = count.saturating_add(1);
@@ -302,7 +301,7 @@ impl Links {
         if is_established && matches!(link.state, State::Connecting { .. }) {
             let waiting = State::Waiting { until: Nanos::MAX };
             if let State::Connecting { channel, .. } = std::mem::replace(&mut link.state, waiting) {
-                link.state = State::Up { channel, unanswered: None };
+                link.state = State::Up { channel, unanswered: 0 };
             }
             link.backoff_ms = RECONNECT_DELAY_MS.0;
             self.joined.push(member);
@@ -311,7 +310,7 @@ impl Links {
         if let State::Up { unanswered, .. } = &mut link.state
             && messages.iter().any(|message| message.members.is_some())
         {
-            *unanswered = Some(0);
+            *unanswered = 0;
             link.refusal = None;
         }
         self.received.extend(messages.into_iter().map(|message| (member, message)));
@@ -324,7 +323,7 @@ impl Links {
         let waiting = State::Waiting { until: now.plus_ms(link.backoff_ms) };
         match std::mem::replace(&mut link.state, waiting) {
             State::Connecting { previous: Some(channel), .. } => {
-                link.state = State::Up { channel, unanswered: None };
+                link.state = State::Up { channel, unanswered: 0 };
             }
             _ => link.backoff_ms = link.backoff_ms.saturating_mul(2).min(RECONNECT_DELAY_MS.1),
         }

@@ -15,8 +15,7 @@ pub struct Notice {
     pub owner: Owner,
     /// The common address (cluster VIP) that the owner (active node) holds.
     pub common: Ipv4Addr,
-    /// All service IP addresses that the active node announces to a backend server. The list is
-    /// empty if the cluster member runs an earlier release.
+    /// All service IP addresses that the active node announces to a backend server.
     pub services: Vec<IpAddr>,
     /// The cluster's address on the inside network, which is the backend's next hop for replies.
     pub inside: Ipv4Addr,

@@ -42,7 +42,6 @@ pub(crate) use watch::TrialWatch;
 use crate::config::files::{BULK_BYTES_MAX, read_plain};
 use bundle::{SUPERBLOCK_BYTES, squashfs_length};
 use entries::Slot;
-use holdfast_cluster::level;
 use signature::Refusal;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -218,12 +217,14 @@ pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry,
     if other.tries.is_some() {
         return Err(SystemError::TrialNotPassed(other.release));
     }
-    // Every release from this level on records its level before it installs another system.
-    let system = boot.level_of(&other).unwrap_or(level::SAFE_OPERATIONS - 1);
-    match cluster_level {
-        Some(cluster) if cluster > system => Err(SystemError::LevelTooLow { cluster, system }),
-        _ => Ok(other),
+    let Some(cluster) = cluster_level else { return Ok(other) };
+
+    // A release that recorded no level is too old for any cluster of this release.
+    let system = boot.level_of(&other).unwrap_or(cluster.saturating_sub(1));
+    if cluster > system {
+        return Err(SystemError::LevelTooLow { cluster, system });
     }
+    Ok(other)
 }
 
 /// Makes the machine boot the system in the other A/B partition from now on. Does not reboot the

@@ -121,8 +121,7 @@ pub(crate) enum Response {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MemberOffer {
     pub(crate) witness: bool,
-    /// Whether the cluster understands [`Request::AdmitWitness`], and can do without the full member.
-    #[serde(default)]
+    /// Whether the cluster can do without the full member, and takes [`Request::AdmitWitness`].
     pub(crate) may_be_witness: bool,
     /// The members that stay in the cluster, or the only member if it is replaced.
     pub(crate) members: Vec<OfferedMember>,

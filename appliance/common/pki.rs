@@ -90,7 +90,7 @@ pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
 pub(crate) const HYBRID: NamedGroup = NamedGroup::X25519MLKEM768;
 
 /// Returns the algorithms for TLS within the cluster. X25519 serves the first hello of a machine
-/// that joins, and earlier releases. Nobody on the path can force it on two ends that have the
+/// that joins. Nobody on the path can force it on two ends that have the
 /// hybrid, because their signatures cover the offer.
 fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519];

@@ -25,7 +25,7 @@
 //!   closes it if TCP's acknowledgements stop, and the receiver closes it if the keepalives stop.
 //! * A path that silently drops large packets is detected, and is then used with small packets.
 //! * The TLS handshakes of incoming connections run on a separate thread.
-//! * After [`Transport::require_hybrid`], messages pass only under post-quantum keys.
+//! * Messages pass only under post-quantum keys.
 //! * Every refused connection is counted under a [`Refusal`].
 
 mod channel;
@@ -112,15 +112,6 @@ const STALLED_HANDSHAKE_MS: u64 = 1_000;
 /// (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The only message for a member without the hybrid key exchange: an empty Raft header of format 25.
-/// That member never gets the log entry that would tell it the cluster's level, but every earlier
-/// release logs this format with the advice to upgrade.
-const UPGRADE_NOTICE: [u8; 44] = {
-    let mut header = [0; 44];
-    header[0] = 25;
-    header
-};
-
 /// An event on the connections between members.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TransportEvent {
@@ -162,7 +153,6 @@ pub struct Transport {
     shard: u8,
     registry: Registry,
     credentials: Credentials,
-    is_hybrid_required: bool,
     first_token: usize,
     paths: BTreeMap<u64, Path>,
     /// The IDs of members that were removed from the cluster.
@@ -174,8 +164,6 @@ pub struct Transport {
     /// The incoming connections from other members, by member and class of messages (lane).
     incoming: IncomingConnections<(u64, Purpose)>,
     keepalive_at: Nanos,
-    /// The marks lanes that every member supports.
-    marks_lanes: BTreeSet<MarksLane>,
     /// The incoming connections of the marks lanes, at most one for each member and lane.
     incoming_loans: BTreeMap<Token, Loan>,
     /// The new connections of the marks lane.
@@ -319,7 +307,6 @@ impl Transport {
         let mut transport = Self {
             own,
             shard: 0,
-            is_hybrid_required: false,
             registry,
             credentials,
             first_token,
@@ -329,7 +316,6 @@ impl Transport {
             unsent: BTreeSet::new(),
             incoming,
             keepalive_at: Nanos::ZERO,
-            marks_lanes: BTreeSet::new(),
             incoming_loans: BTreeMap::new(),
             untaken: VecDeque::new(),
             events: VecDeque::new(),
@@ -337,16 +323,6 @@ impl Transport {
         };
         transport.set_members(members, BTreeSet::new());
         Ok(transport)
-    }
-
-    /// Stops exchanging messages with members whose TLS key exchange is not post-quantum. Their
-    /// guardians are still heard, because crash reports contain no secret.
-    pub fn require_hybrid(&mut self, now: Nanos) {
-        if !std::mem::replace(&mut self.is_hybrid_required, true) {
-            for token in self.outgoing.keys().copied().collect::<Vec<_>>() {
-                self.pump_outgoing(now, token);
-            }
-        }
     }
 
     /// Returns the first unused poll token for an outgoing connection to a member.
@@ -651,20 +627,12 @@ impl Transport {
             self.events.push_back(TransportEvent::Removed);
         }
         let is_established = outcome.is_ok() && !channel.handshaking();
+        if is_established && !channel.is_hybrid() {
+            let end = CloseReason::Refused(Refusal::ClassicalKeyExchange);
+            return self.close_outgoing(now, token, end);
+        }
         if is_established && let Purpose::Marks(lane) = outgoing.purpose {
             return self.lend_outgoing(now, token, lane);
-        }
-        if is_established && self.is_hybrid_required && !channel.is_hybrid() {
-            if outgoing.purpose == Purpose::Lane(Lane::Heartbeat) {
-                channel.enqueue(UPGRADE_NOTICE.to_vec());
-                // The next connection repeats the notice.
-                let _sent = channel.flush();
-            }
-            return self.close_outgoing(
-                now,
-                token,
-                CloseReason::Refused(Refusal::ClassicalKeyExchange),
-            );
         }
         let waiting = OutgoingState::Waiting { until: Nanos::MAX };
         if is_established && matches!(outgoing.state, OutgoingState::Handshaking { .. }) {
@@ -776,10 +744,10 @@ impl Transport {
 
     fn handle_message(&mut self, now: Nanos, token: Token, bytes: Vec<u8>) -> Result<(), Refusal> {
         let Some(connection) = self.incoming.get_mut(token) else { return Ok(()) };
-        let is_classical = self.is_hybrid_required && !connection.channel.is_hybrid();
+        if !connection.channel.is_hybrid() {
+            return Err(Refusal::ClassicalKeyExchange);
+        }
         match connection.identity {
-            // The connection stays open, because that member would reconnect every few milliseconds.
-            Some((_, Purpose::Lane(_))) if is_classical => return Ok(()),
             Some((from, Purpose::Lane(_))) => {
                 self.events.push_back(TransportEvent::Message { from, bytes });
                 return Ok(());

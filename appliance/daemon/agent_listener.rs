@@ -362,13 +362,13 @@ impl AgentListener {
             }
         }
         self.events.extend(event.map(|event| (target, event)));
-        let reads_lists = self.paths.hear(target, token);
+        self.paths.hear(target, token);
         let is_heartbeat =
             matches!(event, None | Some(TargetEvent::Joined | TargetEvent::Report(_)));
         let socket = self.sockets.get_mut(socket_index(self.first_token, token));
         match socket.and_then(|socket| socket.get_mut(token)) {
             // A list must not push an announcement out of the short queue.
-            Some(it) if reads_lists && is_heartbeat && it.channel.is_idle() => {
+            Some(it) if is_heartbeat && it.channel.is_idle() => {
                 it.channel.enqueue(self.member_list.clone());
                 if let Some(page) = networks.and_then(|it| self.networks.page_after(it)) {
                     it.channel.enqueue(page.encode_to_vec());

@@ -33,7 +33,7 @@ pub struct ToTarget {
     /// encapsulation.
     #[prost(bytes = "vec", tag = "8")]
     pub key: ::prost::alloc::vec::Vec<u8>,
-    /// The service addresses, 4 bytes for IPv4 or 16 for IPv6. Members of earlier releases send none.
+    /// The service addresses, 4 bytes for IPv4 or 16 for IPv6.
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// Sent in answer to a hello, a report or an empty message, if the hello has a `path`.
@@ -60,8 +60,7 @@ pub struct NetworkPage {
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub ranges: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
-/// The addresses at which the members listen for agents, according to the sender's log. The list is
-/// empty below feature level 21.
+/// The addresses at which the members listen for agents, according to the sender's log.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberList {
@@ -134,7 +133,7 @@ pub struct Hello {
     #[prost(uint64, tag = "3")]
     pub member: u64,
     /// The IP:PORT to which the agent connected. A connection replaces the target's earlier one with
-    /// the same path. Agents of earlier releases send none. They cannot read member lists either.
+    /// the same path.
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
 }

@@ -130,10 +130,6 @@ impl<'a> Client<'a> {
 /// Explains a TLS error that shows that `member` will never answer this client.
 fn mismatch(member: SocketAddr, error: &io::Error) -> Option<JoinError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-    if *error == pinned::EARLIER_RELEASE {
-        let message = format!("the member at {member} runs a release that has no invitations");
-        return Some(JoinError::new(message, format!("upgrade the cluster, or {BY_HAND}")));
-    }
     if let rustls::Error::InvalidCertificate(
         CertificateError::NotValidYetContext { .. } | CertificateError::ExpiredContext { .. },
     ) = error

@@ -143,7 +143,7 @@ impl OwnCertificates {
     }
 
     /// Returns our newest TLS certificate whose CA is among those that the peer has advertised
-    /// (`hints`). If none matches, as with an older release that advertises no CAs, returns our
+    /// (`hints`). If none matches, returns our
     /// oldest certificate, which the peer has trusted longest.
     fn choose(&self, hints: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
         let fits = |own: &&OwnCertificate| {
@@ -411,7 +411,7 @@ impl Credentials {
             && self.cas.check_restriction(certificate).is_ok()
     }
 
-    /// Returns these credentials with the key exchanges of the releases below feature level 25.
+    /// Returns these credentials without the post-quantum key exchange.
     #[cfg(test)]
     pub(crate) fn classical(self) -> Self {
         let mut provider = rustls::crypto::aws_lc_rs::default_provider();

@@ -33,10 +33,6 @@ const SERVER_NAME_SUFFIX: &str = ".join.holdfast";
 /// A size at which the session cache of rustls keeps the entry of one server.
 const HINT_CACHE_SESSIONS: usize = 32;
 
-/// The error for a member that does not send its CA's public key, because it has an earlier release.
-pub(crate) const EARLIER_RELEASE: Error =
-    Error::InvalidCertificate(CertificateError::InvalidPurpose);
-
 /// The error for a member whose CA does not match the pin.
 pub(crate) const OTHER_CA: Error = Error::InvalidCertificate(CertificateError::UnknownIssuer);
 
@@ -122,7 +118,7 @@ impl ServerCertVerifier for PinVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let public_key = rest.first().ok_or(EARLIER_RELEASE)?;
+        let public_key = rest.first().ok_or(OTHER_CA)?;
         if pin_of(public_key) != self.pin {
             return Err(OTHER_CA);
         }

@@ -123,7 +123,7 @@ impl Channel {
         self.flush()
     }
 
-    /// Fails if the other end's keepalives have stopped. Earlier releases send none, and always pass.
+    /// Fails if the other end's keepalives have stopped. An end that has never sent one passes.
     pub(crate) fn check_silence(&mut self) -> Result<(), CloseReason> {
         self.silent_checks = self.silent_checks.saturating_add(1);
         if self.assembler.has_seen_keepalive() && self.silent_checks >= SILENT_CHECKS_MAX {

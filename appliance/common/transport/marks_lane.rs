@@ -6,7 +6,6 @@
 //! ```
 //!
 //! Either side ends the connection by dropping its half, which is a poll event for the other side.
-//! Every release with these lanes has the hybrid key exchange, so they always require it.
 
 use super::greeting::Purpose;
 use super::{
@@ -33,6 +32,10 @@ pub(crate) enum MarksLane {
     Main,
     /// The lane for overdue marks, and for all marks while the main lane is down.
     Spare,
+}
+
+impl MarksLane {
+    pub(super) const ALL: [Self; 2] = [Self::Main, Self::Spare];
 }
 
 /// An established connection of a marks lane.
@@ -97,15 +100,6 @@ fn detach(registry: &Registry, token: Token, channel: &mut Channel) -> io::Resul
 }
 
 impl Transport {
-    /// Connects a marks lane to all present and future members. Earlier releases refuse it.
-    pub(super) fn open_marks_lane(&mut self, lane: MarksLane) {
-        if self.marks_lanes.insert(lane) {
-            for member in self.paths.keys().copied().collect::<Vec<_>>() {
-                self.add_marks_lane(member, lane);
-            }
-        }
-    }
-
     pub(super) fn add_marks_lane(&mut self, member: u64, lane: MarksLane) {
         if let Some((token, address)) = self.free_token().zip(self.address_of(member)) {
             self.outgoing.insert(token, Outgoing::new(member, Purpose::Marks(lane), address, None));
@@ -114,7 +108,7 @@ impl Transport {
 
     /// Returns whether every marks lane with `member` is up in both directions.
     pub(super) fn has_marks_lanes(&self, member: u64) -> bool {
-        self.marks_lanes.iter().all(|lane| {
+        MarksLane::ALL.iter().all(|lane| {
             let serves = |loan: &Loan| loan.member == member && loan.lane == *lane;
             let sends = |it: &Outgoing| matches!(&it.state, OutgoingState::Lent(it) if serves(it));
             self.outgoing.values().any(sends) && self.incoming_loans.values().any(serves)
@@ -129,9 +123,6 @@ impl Transport {
         lane: MarksLane,
         mut channel: Box<Channel>,
     ) -> Result<Loan, CloseReason> {
-        if !channel.is_hybrid() {
-            return Err(CloseReason::Refused(Refusal::ClassicalKeyExchange));
-        }
         if self.untaken.len() >= UNTAKEN_MAX {
             return Err(CloseReason::Lost(ErrorKind::ResourceBusy.into()));
         }
@@ -176,8 +167,6 @@ impl Transport {
             Ok(loan) => {
                 self.incoming_loans.retain(|_, it| (it.member, it.lane) != (member, lane));
                 self.incoming_loans.insert(token, loan);
-                // The other member has applied the level first, and its packets wait for replies.
-                self.open_marks_lane(lane);
             }
             Err(end) => self.report_incoming_end(member, connection.from, &end),
         }

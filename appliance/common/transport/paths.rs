@@ -7,7 +7,7 @@
 
 use super::greeting::Purpose;
 use super::path_probe::PathProbe;
-use super::{LANES, Outgoing, OutgoingState, Transport, TransportEvent};
+use super::{LANES, MarksLane, Outgoing, OutgoingState, Transport, TransportEvent};
 use crate::common::log;
 use holdfast_packet::Nanos;
 use holdfast_replica::Lane;
@@ -191,7 +191,7 @@ impl Transport {
                 probing: Probing::Off,
             };
             self.paths.insert(member, path);
-            for lane in self.marks_lanes.clone() {
+            for lane in MarksLane::ALL {
                 self.add_marks_lane(member, lane);
             }
         }

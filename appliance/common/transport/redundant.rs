@@ -8,10 +8,10 @@
 //!
 //! Messages are duplicated because detecting a link failure first would be too slow for a lease of
 //! about 25 ms. Raft tolerates duplicates, as it must on any network. A member without a second
-//! link, or of an earlier release, is reached over the first link only.
+//! link is reached over the first link only.
 
 use super::lane_watch::{LaneFault, LaneWatch};
-use super::{Candidates, LentChannel, MarksLane, Transport, TransportEvent};
+use super::{Candidates, LentChannel, Transport, TransportEvent};
 use crate::common::log;
 use crate::common::pki::{Credentials, Expiry, holder_key};
 use holdfast_packet::Nanos;
@@ -117,8 +117,6 @@ impl RedundantTransport {
         match opened {
             Ok(mut second) => {
                 second.shard = first.shard;
-                second.is_hybrid_required = first.is_hybrid_required;
-                second.marks_lanes.clone_from(&first.marks_lanes);
                 second.set_members(self.second_addresses.clone(), first.retired.clone());
                 (self.second, self.unbound) = (Some(second), None);
             }
@@ -145,16 +143,6 @@ impl RedundantTransport {
         self.first.incoming.handshakes.pass_joins_to(server);
     }
 
-    /// Calls [`Transport::require_hybrid`] for every link.
-    pub fn require_hybrid(&mut self, now: Nanos) {
-        self.all_mut().for_each(|link| link.require_hybrid(now));
-    }
-
-    /// Connects a lane for the replay marks on every link. All members must support it.
-    pub(crate) fn open_marks_lane(&mut self, lane: MarksLane) {
-        self.all_mut().for_each(|link| link.open_marks_lane(lane));
-    }
-
     /// Takes a new connection of the marks lane.
     pub(crate) fn poll_lent(&mut self) -> Option<LentChannel> {
         let mut links = self.all_mut().zip(1..);
@@ -166,11 +154,8 @@ impl RedundantTransport {
         let links: Vec<_> = std::iter::once(&self.first).chain(&self.second).collect();
         let Some(report) = self.lanes.check(&links) else { return };
 
-        // The reports need the same feature level as the spare lane.
-        if self.first.marks_lanes.contains(&MarksLane::Spare) {
-            for member in self.connected_members() {
-                self.send(now, member, Lane::Heartbeat, report.clone().into());
-            }
+        for member in self.connected_members() {
+            self.send(now, member, Lane::Heartbeat, report.clone().into());
         }
     }
 

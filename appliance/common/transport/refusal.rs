@@ -17,8 +17,7 @@ holdfast_packet::counter_enum! {
         WrongTarget, "wrong_target", "A target agent connected, but its name is not configured or differs from its certificate, or it \
             expected a different member at this host's address.";
         RetiredMember, "retired_member", "The remote member was permanently removed from the cluster.";
-        ClassicalKeyExchange, "classical_key_exchange", "The remote member runs a release without the post-quantum key exchange, \
-            which the cluster requires from feature level 25.";
+        ClassicalKeyExchange, "classical_key_exchange", "The remote member runs a release without the post-quantum key exchange.";
         TlsMalformed, "tls_malformed", "The remote host did not send valid TLS 1.3.";
         GreetingMalformed, "greeting_malformed", "The remote host did not send a valid Holdfast hello message.";
         MessageTooLong, "message_too_long", "The remote host sent a message that exceeds the size limit.";
@@ -40,9 +39,6 @@ impl Refusal {
             Self::CertificateNotValidNow => {
                 "check this machine's clock, then the remote machine's clock, then the validity dates of both \
                  certificates"
-            }
-            Self::ClassicalKeyExchange => {
-                "start that member with a release that supports feature level 25"
             }
             Self::UnacceptedKey => {
                 "if the machine is yours, run `holdfast cluster accept` with its certificate"

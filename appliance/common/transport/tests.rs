@@ -149,23 +149,16 @@ fn member_messages_arrive_in_order_with_the_authenticated_sender() {
 }
 
 #[test]
-fn member_without_the_hybrid_key_exchange_gets_only_an_upgrade_notice_once_that_is_required() {
+fn member_without_the_hybrid_key_exchange_is_refused_on_every_lane() {
     let dir = create_ca(&[1, 2]);
     let (mut new, mut old) = pair(dir.path());
     old.transport.set_credentials(credentials(dir.path(), 2).classical());
-    connect(&mut new, &mut old);
-    new.send(2, Lane::Append, b"before");
-    old.send(1, Lane::Append, b"before");
-    run_until(&mut [&mut new, &mut old], |ends| ends.iter().all(|it| it.received().len() == 1));
 
-    new.transport.require_hybrid(clock::now());
-    new.send(2, Lane::Append, b"a key");
-    old.send(1, Lane::Append, b"a vote");
-    // The second notice arrives on a new connection.
-    run_until(&mut [&mut new, &mut old], |ends| ends[1].received().len() >= 3);
-    assert!(old.received()[1..].iter().all(|it| *it == UPGRADE_NOTICE));
-    assert_eq!(new.received(), [b"before"]);
-    assert!(new.transport.refusals().count(Refusal::ClassicalKeyExchange) > 0);
+    let lanes = (LANES.len() + MarksLane::ALL.len()) as u64;
+    run_until(&mut [&mut new, &mut old], |ends| {
+        ends.iter().all(|it| it.transport.refusals().count(Refusal::ClassicalKeyExchange) >= lanes)
+    });
+    assert!([&new, &old].iter().all(|it| it.events.is_empty() && it.transport.untaken.is_empty()));
 
     old.transport.set_credentials(credentials(dir.path(), 2));
     connect(&mut new, &mut old);
@@ -481,7 +474,7 @@ fn ca_rotation_keeps_all_member_connections_up() {
         |it: &pki::CredentialFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
     let ((of_a, _a), (of_b, _b)) = (files(1), files(2));
     let previous = |end: &Member| end.transport.members_with_previous_ca().count();
-    let settled = |end: &Member| end.transport.outgoing.len() == LANES.len();
+    let settled = |end: &Member| end.transport.outgoing.len() == LANES.len() + MarksLane::ALL.len();
 
     of_a.begin_rotation(new.path(), "member-1").unwrap();
     a.transport.set_credentials(load(&of_a));

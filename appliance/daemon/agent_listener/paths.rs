@@ -20,7 +20,7 @@ const SILENT_CHECKS: u32 = 5;
 #[derive(Debug)]
 struct Path {
     token: Token,
-    /// The address to which the agent connected; empty for an agent of an earlier release.
+    /// The address to which the agent connected.
     name: String,
     checks_since_message: u32,
 }
@@ -59,13 +59,12 @@ impl Paths {
         self.by_target.get(&target).into_iter().flatten().map(|path| path.token).collect()
     }
 
-    /// Records a message on a connection, and returns whether its agent can read member lists.
-    pub(super) fn hear(&mut self, target: TargetId, token: Token) -> bool {
+    /// Records a message on a connection.
+    pub(super) fn hear(&mut self, target: TargetId, token: Token) {
         let mut paths = self.by_target.get_mut(&target).into_iter().flatten();
-        paths.find(|path| path.token == token).is_some_and(|path| {
+        if let Some(path) = paths.find(|path| path.token == token) {
             path.checks_since_message = 0;
-            !path.name.is_empty()
-        })
+        }
     }
 
     /// Returns the time of the next check for silence.
@@ -108,9 +107,8 @@ mod tests {
     #[test]
     fn connection_replaces_the_one_on_its_path_or_else_the_oldest_beyond_the_limit() {
         let mut paths = Paths::default();
-        let replaced = (0..).zip(["", "a", "b", "a", "c", "d"]).map(|(token, name)| {
+        let replaced = (0..).zip(["z", "a", "b", "a", "c", "d"]).map(|(token, name)| {
             let replaced = paths.add(TARGET, Token(token), name.into());
-            assert_eq!(paths.hear(TARGET, Token(token)), !name.is_empty());
             replaced.inspect(|token| paths.remove(TARGET, *token))
         });
         let replaced: Vec<_> = replaced.collect();

@@ -234,8 +234,6 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
         Refusal::CertificateNotValidNow.next_action()
     } else if refused(Refusal::ForeignCertificate) || refused(Refusal::OurCertificateRefused) {
         "start that member with a certificate issued by this cluster's CA"
-    } else if refused(Refusal::ClassicalKeyExchange) {
-        Refusal::ClassicalKeyExchange.next_action()
     } else {
         "start holdfastd on that member, or check its management address"
     };
@@ -254,14 +252,9 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     for id in absent {
         let absent =
             Problem { next_action: next_action.to_owned(), ..Problem::member_not_connected(id) };
-        let is_same = |it: &&mut Problem| it.code == absent.code && it.subject == absent.subject;
-        match reply.problems.iter_mut().find(is_same) {
-            None => reply.problems.push(absent),
-            // The leader's own advice does not know about refused connections.
-            Some(known) if refused(Refusal::ClassicalKeyExchange) => {
-                next_action.clone_into(&mut known.next_action)
-            }
-            Some(_) => {}
+        let is_same = |it: &Problem| it.code == absent.code && it.subject == absent.subject;
+        if !reply.problems.iter().any(is_same) {
+            reply.problems.push(absent);
         }
     }
 }
@@ -314,7 +307,7 @@ fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStat
         leader: reply.leader.map(|leader| leader.0),
         commit_index: reply.commit_index,
         applied_index: reply.applied_index,
-        members: reply.members.iter().map(|m| member(m, owner_id, reply.level, context)).collect(),
+        members: reply.members.iter().map(|m| member(m, owner_id, context)).collect(),
         owner,
         level: reply.level,
         generation: reply.generation,
@@ -336,12 +329,7 @@ fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStat
     }
 }
 
-fn member(
-    reply: &MemberReply,
-    owner: Option<MemberId>,
-    cluster_level: u32,
-    context: &Context<'_>,
-) -> api::MemberInfo {
+fn member(reply: &MemberReply, owner: Option<MemberId>, context: &Context<'_>) -> api::MemberInfo {
     let connected = reply.this || context.connected.contains(&reply.id.0);
     let role = match () {
         () if !reply.reachable && !connected => Role::Unreachable,
@@ -381,10 +369,7 @@ fn member(
         guardian_connected: if reply.this {
             Some(context.own_guardian.is_some_and(<[_]>::is_empty))
         } else {
-            // Below this level, a guardian connects only to members that its daemon has heard from.
-            let is_expected = reply.version.is_some() || cluster_level >= level::SAFE_OPERATIONS;
-            let is_connected = context.guardians.contains(&reply.id.0);
-            (is_expected || is_connected).then_some(is_connected)
+            Some(context.guardians.contains(&reply.id.0))
         },
         guardian_problem: context
             .own_guardian

@@ -8,7 +8,7 @@ use crate::common::pki::{CaKey, Credentials, PkiError};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::refusal;
 use holdfast_api::{Done, Failure, FailureCode, ResponseKind, Revoke};
-use holdfast_cluster::{RestrictedCa, Revoked, level};
+use holdfast_cluster::{RestrictedCa, Revoked};
 use holdfast_member::{Input, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::thread::Builder;
@@ -133,8 +133,7 @@ impl Controller {
     /// replaced. That waits for the connected members, which would otherwise be locked out.
     pub(super) fn record_cas(&mut self, now: Nanos) {
         let member = &mut self.parts.member;
-        if !member.is_active_owner(now) || member.state().membership().level() < level::CONTAINMENT
-        {
+        if !member.is_active_owner(now) {
             return;
         }
         let files = self.certificates.files.history();

@@ -3,11 +3,11 @@
 
 use super::{Controller, ControllerError};
 use crate::common::listening::AddressWatch;
-use crate::common::transport::{Candidates, LaneFault, LinkFault, MarksLane};
+use crate::common::transport::{Candidates, LaneFault, LinkFault};
 use crate::common::{clock, log};
 use crate::config::Config;
 use holdfast_api::Problem;
-use holdfast_cluster::{MemberId, level};
+use holdfast_cluster::MemberId;
 use holdfast_member::StatusReply;
 use holdfast_packet::Nanos;
 use holdfast_replica::LinkAddresses;
@@ -54,19 +54,8 @@ impl Controller {
         self.update_guardian();
     }
 
-    /// Applies the cluster's feature level to the transport, and passes new connections of the marks
-    /// lane to their thread.
+    /// Passes new connections of the marks lanes to their thread.
     pub(super) fn update_lanes(&mut self) -> Result<(), ControllerError> {
-        let level = self.parts.member.state().membership().level();
-        if level >= level::CONTAINMENT {
-            self.parts.transport.require_hybrid(clock::now());
-        }
-        if level >= level::MARKS {
-            self.parts.transport.open_marks_lane(MarksLane::Main);
-        }
-        if level >= level::HEALING {
-            self.parts.transport.open_marks_lane(MarksLane::Spare);
-        }
         while let Some(channel) = self.parts.transport.poll_lent() {
             self.parts.marks.use_channel(channel).map_err(ControllerError::Marks)?;
         }

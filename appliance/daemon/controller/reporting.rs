@@ -5,7 +5,6 @@ use crate::common::clock;
 use crate::common::log;
 use crate::daemon::api::refusal;
 use holdfast_api::{Done, FailureCode, ResponseKind, SetLogLevel};
-use holdfast_cluster::{MemberId, level};
 use holdfast_packet::Nanos;
 
 /// The maximum duration of a temporary log level: long enough to catch a fault that occurs once a
@@ -38,22 +37,11 @@ impl Controller {
         self.parts.member.set_release_on_trial(self.trial.is_on_trial());
     }
 
-    /// Returns whether the cluster's feature level guarantees that all members accept connections
-    /// from guardians (crash monitors). Below that level, a guardian connects only to members known
-    /// to support this, and one standby does not learn that about another.
-    fn all_accept_guardians(&self) -> bool {
-        self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
-    }
-
     /// Gives the guardian (crash monitor) the current addresses of the members to notify of a
-    /// crash: all members that support crash reports.
+    /// crash.
     pub(super) fn update_guardian(&mut self) {
-        let all_accept = self.all_accept_guardians();
         let Some(guardian) = &mut self.parts.guardian else { return };
-        let mut others = self.parts.transport.current_addresses();
-        others
-            .retain(|id, _| all_accept || self.parts.member.supports_crash_reports(MemberId(*id)));
-        let outcome = guardian.write_members(others);
+        let outcome = guardian.write_members(self.parts.transport.current_addresses());
         let had_failed = std::mem::replace(&mut self.guardian_failed, outcome.is_err());
         if let (Err(error), false) = (outcome, had_failed) {
             log::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");

@@ -3,7 +3,7 @@
 use super::View;
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember, TargetOffer};
 use crate::config::shared::{self, Document};
-use holdfast_cluster::{Invitation, InvitedRole, level};
+use holdfast_cluster::{Invitation, InvitedRole};
 use holdfast_member::Delivery;
 use std::path::Path;
 
@@ -32,7 +32,7 @@ pub(super) fn for_member(
     let at_start = at_start.map(|(name, setting)| (name.clone(), setting.clone())).collect();
     Ok(MemberOffer {
         witness: invitation.role == InvitedRole::Witness,
-        may_be_witness: view.membership.level() >= level::NAT && invitation.replaces.is_none(),
+        may_be_witness: invitation.replaces.is_none(),
         members: members.collect(),
         template: own.own_sections().to_string(),
         shared: shared::render(&at_start).to_string(),

@@ -15,7 +15,7 @@ use crate::config::{MEMBERS_MAX, files, now_unix_s, target_id};
 use holdfast_api::{ChangeMembers, FailureKind, NewMember, RequestKind};
 use holdfast_cluster::{
     AcceptKey, Claim, HolderKey, Invitation, InvitationCommand, InvitationError, InvitationStep,
-    InvitedRole, MemberId, level,
+    InvitedRole, MemberId,
 };
 use holdfast_member::{OperatorReply, OperatorRequest};
 use holdfast_pki::ItemKind;
@@ -194,15 +194,6 @@ impl Session<'_> {
         let (membership, now_s) = (&self.view.membership, now_unix_s());
         if self.shared.has_shards {
             return refuse("a cluster with shards cannot use invitations", BY_HAND);
-        }
-        if membership.level() < level::SELF_KNOWLEDGE {
-            let (needed, level) = (level::SELF_KNOWLEDGE, membership.level());
-            return refuse(
-                format_args!(
-                    "invitations need feature level {needed}, and the cluster is at level {level}"
-                ),
-                &format!("finish the upgrade, or {BY_HAND}"),
-            );
         }
         if self.view.settings.is_empty() {
             return Err(Stop::Retry(Some(JoinError::new(

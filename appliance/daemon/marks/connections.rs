@@ -113,8 +113,7 @@ impl Connections {
         for Connection { lent, token, end, .. } in &mut self.all {
             while let Ok(Some(bytes)) = lent.channel.next_message().map_err(|it| *end = Some(it)) {
                 // An outgoing connection gets only a notice of removal, as do the other lanes.
-                // Earlier releases test a connection with an empty message.
-                if !lent.is_outgoing && !bytes.is_empty() {
+                if !lent.is_outgoing {
                     let from = MemberId(lent.member);
                     return Some(Received { from, route: Route::of(lent), bytes, token: *token });
                 }

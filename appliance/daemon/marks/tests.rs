@@ -60,8 +60,6 @@ fn connected_pair() -> [Member; 2] {
         let registry = poll.registry().try_clone().unwrap();
         let mut transport =
             RedundantTransport::new(id, own[0], Some(own[1]), keys, registry, 0).unwrap();
-        transport.open_marks_lane(MarksLane::Main);
-        transport.open_marks_lane(MarksLane::Spare);
         transport.set_members(other.map(|it| [(3 - id, vec![it])].into()), [].into());
         let replicator = Replicator::new(MemberId(id), id, Vec::new());
         let thread = MarksThread::start(MarksPoll::new().unwrap(), replicator, Vec::new(), || {});

@@ -51,28 +51,28 @@ pub(crate) mod message {
         /// The sender stops on purpose. Sent only to members whose status messages have `health`.
         #[prost(message, tag = "12")]
         Leaving(()),
-        /// A RADIUS server's Disconnect-Request, forwarded to the owner. Sent from feature level 17.
+        /// A RADIUS server's Disconnect-Request, forwarded to the owner.
         #[prost(message, tag = "13")]
         Disconnect(super::Disconnect),
         /// The owner's answer to a forwarded Disconnect-Request.
         #[prost(message, tag = "14")]
         DisconnectAnswer(super::DisconnectAnswer),
-        /// NAT mappings from the owner. Sent from feature level 23.
+        /// NAT mappings from the owner.
         #[prost(message, tag = "15")]
         NatMappings(super::NatMappings),
         /// A standby has applied one NatMappings message.
         #[prost(message, tag = "16")]
         NatAck(super::NatAck),
-        /// The targets that do not answer TCP handshakes, from the owner. Sent from feature level 33.
+        /// The targets that do not answer TCP handshakes, from the owner.
         #[prost(message, tag = "17")]
         Silence(super::SilenceReport),
-        /// The new owner's request for the previous owner's flows. Sent from feature level 33.
+        /// The new owner's request for the previous owner's flows.
         #[prost(message, tag = "20")]
         AskOpenFlows(super::OpenFlowsRequest),
         /// One part of the flows that were open at a switchover.
         #[prost(message, tag = "21")]
         OpenFlows(super::OpenFlowsPart),
-        /// An operator's revocation, forwarded to the leader. Sent from feature level 25.
+        /// An operator's revocation, forwarded to the leader.
         #[prost(message, tag = "255")]
         Revoke(super::Revoke),
         /// The leader's refusal of a forwarded revocation.
@@ -100,10 +100,6 @@ pub struct Status {
     /// The number of workers that have stopped polling.
     #[prost(uint32, tag = "6")]
     pub stalled_workers: u32,
-    /// Whether the sender has warmed up and has no faults. Releases that do not know `faults` rely on
-    /// this.
-    #[prost(bool, tag = "7")]
-    pub warm: bool,
     /// The creation time, on the sender's clock.
     #[prost(uint64, optional, tag = "8")]
     pub sent_ns: ::core::option::Option<u64>,
@@ -112,16 +108,6 @@ pub struct Status {
     /// Whether the sender's `[addresses]` differ from the owner's.
     #[prost(bool, tag = "10")]
     pub addresses_differ: bool,
-    /// Bits 0 and 1 of `faults`, for earlier releases.
-    #[prost(bool, tag = "11")]
-    pub outside_mute: bool,
-    #[prost(bool, tag = "12")]
-    pub inside_mute: bool,
-    /// Whether the sender receives nothing on each network. Only earlier releases act on this.
-    #[prost(bool, tag = "13")]
-    pub outside_deaf: bool,
-    #[prost(bool, tag = "14")]
-    pub inside_deaf: bool,
     /// The ID of the sender's flow placement list; 0 for none.
     #[prost(uint64, tag = "15")]
     pub placements: u64,
@@ -139,7 +125,7 @@ pub struct Status {
     pub faults: u32,
     /// Whether the sender has warmed up, whatever its faults.
     #[prost(bool, tag = "20")]
-    pub warm_despite_faults: bool,
+    pub warm: bool,
     /// Whether one of the sender's probes has been answered on each network.
     #[prost(bool, tag = "21")]
     pub outside_verified: bool,

@@ -357,12 +357,6 @@ impl Member {
         derive_number(seed, b"holdfast process").max(1)
     }
 
-    /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
-    #[must_use]
-    pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.cx.replica.supports_crash_reports(member)
-    }
-
     /// Sets whether this member's software upgrade may still be rolled back, which keeps the
     /// cluster at its current feature level.
     pub const fn set_release_on_trial(&mut self, is_on_trial: bool) {

@@ -156,7 +156,7 @@ impl Succession {
 
     /// Records that another member has died, or has failed as the owner.
     pub(crate) fn note_lost(&mut self, now: Nanos, member: MemberId) {
-        if self.others.supports_probes(member) {
+        if self.others.has_reported(member) {
             self.health.losses.lose(now, member);
         }
     }
@@ -265,12 +265,6 @@ impl Succession {
         self.others.unready_sas(member)
     }
 
-    /// Returns whether a cluster member runs an earlier release, which does not send its list of
-    /// network neighbours to the standbys.
-    pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
-        self.others.is_of_earlier_release(member)
-    }
-
     /// Returns the MAC addresses of all other members.
     pub(crate) fn other_port_macs(&self) -> Vec<PortMacs> {
         self.others.all_port_macs()
@@ -299,10 +293,8 @@ impl Succession {
         now: Nanos,
         from: MemberId,
         news: &StatusMessage,
-        more: &StatusExtension,
+        report: &HealthReport,
     ) {
-        // An earlier release neither answers probes nor says that it stops on purpose.
-        let Some(report) = &more.health else { return };
         let health = &mut self.health;
         let is_new = self.others.is_new(from, news);
         if is_new {
@@ -324,7 +316,7 @@ impl Succession {
     /// as lost.
     pub(crate) fn announce_shutdown(&mut self, cx: &mut Context) {
         for to in cx.replica.configuration().members() {
-            if self.others.supports_probes(to) {
+            if self.others.has_reported(to) {
                 cx.out.send(to, &MemberMessage::Leaving);
             }
         }
@@ -565,7 +557,7 @@ impl Member {
         for to in others {
             self.cx.out.send(to, &message);
             if let Some(neighbours) =
-                neighbours.as_ref().filter(|_| self.succession.others.supports_echoes(to))
+                neighbours.as_ref().filter(|_| self.succession.others.has_reported(to))
             {
                 self.cx.out.send(to, neighbours);
             }
@@ -599,7 +591,7 @@ impl Member {
         self.succession.next_traffic_review = now.plus_ms(limits::TRAFFIC_REVIEW_MS);
     }
 
-    /// Returns the fields of this member's status message that earlier releases do not read.
+    /// Returns the extension of this member's status message.
     fn extension(&self, now: Nanos) -> StatusExtension {
         let Succession { health, others, traffic_problem, .. } = &self.succession;
         let report = HealthReport {
@@ -608,10 +600,9 @@ impl Member {
             ..health.report(&self.cx, &self.targets, others, now)
         };
         StatusExtension {
-            sent: Some(now),
+            sent: now,
             round_trips_ns: others.round_trips_ns(now),
-            deaf: Side::ALL.map(|side| !self.networks.any_answers(side)),
-            health: Some(Box::new(report)),
+            health: Box::new(report),
             placements: self.targets.list_number(),
             verdict: self.settings.verdict().clone(),
             unready_sas: self.sas.left_to_warm() as u64,
@@ -630,8 +621,9 @@ impl Member {
         let is_witness = self.cx.replica.is_witness(from);
         match message {
             Some(MemberMessage::Status(status, extension)) => {
-                self.succession.note_health_of(&self.cx, now, from, &status, &extension);
-                if let Some(sent) = extension.sent.filter(|_| !is_witness) {
+                self.succession.note_health_of(&self.cx, now, from, &status, &extension.health);
+                if !is_witness {
+                    let sent = extension.sent;
                     let digests = self.succession.configs.digests();
                     let faults = self.succession.health.faults();
                     self.cx.out.send(from, &MemberMessage::Echo { sent, digests, faults });
@@ -650,8 +642,8 @@ impl Member {
                 }
                 self.targets.on_list_number(&mut self.cx, now, from, extension.placements);
                 self.settings.record_verdict(now, from, extension.verdict.clone());
-                if let Some(report) = extension.health.as_ref().filter(|_| !is_witness) {
-                    self.networks.note_answered_hosts(&self.cx, &report.answered_hosts);
+                if !is_witness {
+                    self.networks.note_answered_hosts(&self.cx, &extension.health.answered_hosts);
                 }
                 self.succession.others.note_extension(now, from, extension);
             }

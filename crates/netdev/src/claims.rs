@@ -108,8 +108,6 @@ pub struct Claims {
     pub probe_port: Option<u16>,
     /// The TCP ports on which members listen, at whichever address.
     pub cluster_ports: Vec<u16>,
-    /// Whether a member may run a release that knows a peer's connection only by its TTL.
-    pub has_earlier_members: bool,
     /// The peers that may reach this machine.
     pub peers: Peers,
 }

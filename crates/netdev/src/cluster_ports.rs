@@ -4,14 +4,13 @@
 //! gateway. So a peer's SYN for one of these ports leaves with a window size that the cluster's listeners
 //! refuse. Other servers on the same port take the real window from the next segment.
 //!
-//! Earlier releases marked the SYN with a low TTL instead, which reaches only 30 hops. That mark remains
-//! for their listeners, and for a fragment that is too short for the other.
+//! A fragment that is too short to hold the window gets a low TTL instead, which reaches only 30 hops.
 
 use crate::sys::{attach_filter, option, set_option, words};
 use holdfast_packet::{checksum, ethernet, ipv4, tcp};
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
 /// Half of Linux's default TTL, which leaves about 30 hops both for members and for peers.
 const TTL_MIN: u8 = 32;
@@ -68,12 +67,10 @@ pub fn is_from_peer(connection: impl AsFd) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterPorts {
     ports: [AtomicU16; PORTS_MAX],
-    lowers_ttl: AtomicBool,
 }
 
 impl ClusterPorts {
-    pub(crate) fn set(&self, ports: &[u16], lowers_ttl: bool) {
-        self.lowers_ttl.store(lowers_ttl, Relaxed);
+    pub(crate) fn set(&self, ports: &[u16]) {
         for (at, slot) in self.ports.iter().enumerate() {
             slot.store(ports.get(at).copied().unwrap_or(0), Relaxed);
         }
@@ -103,9 +100,7 @@ impl ClusterPorts {
             let [window, sum] = [[*w0, *w1], [*s0, *s1]].map(u16::from_be_bytes);
             [*s0, *s1] = checksum::update(sum, window, PEER_WINDOW).to_be_bytes();
             [*w0, *w1] = PEER_WINDOW.to_be_bytes();
-            if !self.lowers_ttl.load(Relaxed) {
-                return Some(());
-            }
+            return Some(());
         }
         header[8..12].copy_from_slice(&[ttl.min(TTL_MIN - 1), protocol, 0, 0]);
         let sum = checksum::checksum(header);

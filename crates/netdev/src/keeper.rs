@@ -180,7 +180,7 @@ impl Keeper {
         let _ = device::keep_up(self.rules.filter.tap.index);
 
         let reserved = self.reservation.follow(claims.host_ports.as_ref());
-        self.cluster_ports.set(&claims.cluster_ports, claims.has_earlier_members);
+        self.cluster_ports.set(&claims.cluster_ports);
         let sockets = sockets::all();
         let filtered =
             self.update_filter(claims, &sockets).map_err(cannot("update the packet filter"));

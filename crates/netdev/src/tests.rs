@@ -63,7 +63,6 @@ fn claims() -> Claims {
         moved: Vec::new(),
         probe_port: None,
         cluster_ports: vec![7_000],
-        has_earlier_members: false,
         peers: Peers {
             networks: Network::covering([10, 77, 0, 0].into(), 0xffff).collect(),
             configured: Network::covering([0; 4].into(), u32::MAX.into()).collect(),

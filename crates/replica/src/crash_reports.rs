@@ -86,12 +86,6 @@ impl Replica {
         }
     }
 
-    /// Returns whether `member` has advertised that its release handles crash reports.
-    #[must_use]
-    pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.peers.info(member).is_some_and(|info| info.supports_crash_reports)
-    }
-
     /// Returns whether a process of `member` was recently proven dead.
     #[must_use]
     pub fn has_died(&self, now: Nanos, member: MemberId) -> bool {

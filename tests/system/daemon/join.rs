@@ -373,19 +373,6 @@ fn agent_of_a_target_gets_its_certificate_and_configuration_but_cannot_become_a_
 }
 
 #[test]
-fn cluster_below_the_feature_level_of_invitations_names_the_manual_procedure() {
-    let mut cluster = Cluster::new(166);
-    for member in [1, 2] {
-        let text = cluster.configuration(member, "pki");
-        let text = text.replace("[cluster]\n", "[cluster]\nfeature_level_max = 20\n");
-        fs::write(cluster.config(member), text).unwrap();
-        cluster.start(member);
-    }
-    invite(&["--config", cluster.config(1).to_str().unwrap()])
-        .fails_with("holdfast cluster certificate");
-}
-
-#[test]
 fn stolen_ca_key_is_useless_after_a_revocation_while_members_still_invite_and_renew() {
     let cluster = single(167, "[targets]\nlisten = \"127.167.7.1:7001\"\n");
     let (config, stolen) = (cluster.config(1), cluster.path("stolen"));

@@ -37,7 +37,7 @@ fn settle(members: &mut [Watcher], expected: &[&[LaneFault]]) {
 }
 
 #[test]
-fn failed_lane_between_two_running_members_is_named_by_the_third_from_its_feature_level() {
+fn failed_lane_between_two_running_members_is_named_by_the_third() {
     let dir = create_ca(&[1, 2, 3]);
     let [one, two, three] = [1, 2, 3].map(|id| (id, free_address()));
     let mut members = Vec::from([one, two, three].map(|(id, address)| {
@@ -53,8 +53,6 @@ fn failed_lane_between_two_running_members_is_named_by_the_third_from_its_featur
 
     // Member 2 itself reports member 3 as not connected.
     let fault = [LaneFault::Between(2, 3)];
-    settle(&mut members, &[&[], &[], &fault]);
-    members[0].transport.open_marks_lane(MarksLane::Spare);
     settle(&mut members, &[&fault, &[], &fault]);
 
     members[1].connect_to(&[one, three]);

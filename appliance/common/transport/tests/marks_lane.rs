@@ -1,15 +1,12 @@
 use super::*;
 
-/// Connects two members, and opens the marks lane at the first, which the second must follow.
+/// Connects two members, and takes both marks lanes in both directions.
 fn pair_with_marks(dir: &Path) -> (Member, Member, [Vec<LentChannel>; 2]) {
     let (mut a, mut b) = pair(dir);
-    connect(&mut a, &mut b);
-    assert_eq!(a.transport.outgoing.len(), LANES.len(), "earlier releases see no fourth lane");
-    a.transport.open_marks_lane(MarksLane::Main);
     assert!(!a.transport.has_marks_lanes(2));
-    let lent = take_lent(&mut a, &mut b, 2);
+    connect(&mut a, &mut b);
+    let lent = take_lent(&mut a, &mut b, 4);
     assert!(a.transport.has_marks_lanes(2));
-    assert_eq!(b.transport.outgoing.len(), LANES.len() + 1, "the spare lane has its own level");
     (a, b, lent)
 }
 
@@ -31,8 +28,8 @@ fn ended_marks_lane_is_counted_and_reopened_without_disturbing_raft() {
     for lent in of_b.into_iter().filter(|it| !it.is_outgoing) {
         lent.end(&CloseReason::Refused(Refusal::MessageMalformed));
     }
-    take_lent(&mut a, &mut b, 2);
-    assert_eq!(b.transport.refusals().count(Refusal::MessageMalformed), 1);
+    take_lent(&mut a, &mut b, 4);
+    assert_eq!(b.transport.refusals().count(Refusal::MessageMalformed), 2);
     assert_eq!((a.events, b.events), (vec![TransportEvent::Up(2)], vec![TransportEvent::Up(1)]));
 }
 
@@ -62,19 +59,7 @@ fn replaced_marks_lane_serves_until_its_replacement_is_established() {
     let (mut a, mut b, [of_a, of_b]) = pair_with_marks(dir.path());
     a.transport.replace_lanes(2);
     assert!(!of_a.iter().any(is_recalled));
-    let _new = take_lent(&mut a, &mut b, 1);
+    let _new = take_lent(&mut a, &mut b, 2);
     assert!(of_a.iter().all(|it| is_recalled(it) == it.is_outgoing));
     assert!(of_b.iter().all(|it| is_recalled(it) != it.is_outgoing));
-}
-
-#[test]
-fn marks_lane_requires_the_hybrid_key_exchange() {
-    let dir = create_ca(&[1, 2]);
-    let (mut a, mut b) = pair(dir.path());
-    b.transport.set_credentials(credentials(dir.path(), 2).classical());
-    a.transport.open_marks_lane(MarksLane::Main);
-    run_until(&mut [&mut a, &mut b], |ends| {
-        ends.iter().all(|it| it.transport.refusals().count(Refusal::ClassicalKeyExchange) > 0)
-    });
-    assert!(a.transport.untaken.is_empty() && b.transport.untaken.is_empty());
 }

@@ -98,7 +98,6 @@ impl Facts {
         claims.networks.extend(addresses.map(Network::from));
         claims.host_ports.clone_from(&self.host.host_ports);
         claims.cluster_ports.clone_from(&self.host.cluster_ports);
-        claims.has_earlier_members = self.host.has_earlier_members;
         if self.has_bgp_neighbours && self.insides.contains(&own) {
             claims.tcp_ports = vec![PORT..=PORT, LOCAL_PORTS.start..=LOCAL_PORTS.end - 1];
         }

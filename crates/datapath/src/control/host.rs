@@ -19,8 +19,6 @@ pub struct HostTable {
     pub machines: Vec<IpAddr>,
     /// The ports on which members listen for each other and for agents.
     pub cluster_ports: Vec<u16>,
-    /// Whether a member may run a release that knows a peer's connection to those ports only by its TTL.
-    pub has_earlier_members: bool,
     /// The IPv6 address at which peers reach this member's machine.
     pub own_v6: Option<Ipv6Addr>,
     /// The networks of all connections.

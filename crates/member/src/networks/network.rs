@@ -139,8 +139,8 @@ impl Networks {
             succession.on_host_reply(side, address);
             // The owner learns its neighbours' MAC addresses from its own requests, which come from
             // the cluster's address.
-            let is_only_probe = asks_from_floating(cx, side)
-                && query_rate(cx, succession, now, side) != QueryRate::Rarely;
+            let is_only_probe =
+                asks_from_floating(cx, side) && query_rate(cx, now, side) != QueryRate::Rarely;
             if is_only_probe || arp::is_prober_address(packet.target) {
                 return;
             }
@@ -173,7 +173,7 @@ impl Networks {
             && reply.destination == ndp::link_local(cx.config.mac(side))
         {
             succession.on_host_reply(side, reply.target.into());
-            if query_rate(cx, succession, now, side) == QueryRate::Never {
+            if query_rate(cx, now, side) == QueryRate::Never {
                 return;
             }
         }
@@ -347,7 +347,7 @@ impl Networks {
     ) {
         let speaks = cx.is_active_owner(now);
         for side in Side::ALL {
-            let rate = query_rate(cx, succession, now, side);
+            let rate = query_rate(cx, now, side);
             let mac = cx.config.mac(side);
             self.on(side).set_query_rate(now, rate);
             let (ask, down) = self.on(side).due_queries(now);
@@ -481,14 +481,11 @@ fn on_silent(cx: &mut Context, tables: &mut TablesKeeper, address: IpAddr) {
 }
 
 /// Returns how often this member queries its neighbours. The owner queries and reports to the
-/// standbys, but a standby in its own subnet, or under an owner of an earlier release, must
-/// query too.
-fn query_rate(cx: &Context, succession: &Succession, now: Nanos, side: Side) -> QueryRate {
-    let owner = cx.replica.state().owner();
-    let sends_reports = |member| !succession.is_of_earlier_release(member);
+/// standbys, but a standby in its own subnet must query too.
+fn query_rate(cx: &Context, now: Nanos, side: Side) -> QueryRate {
     if cx.is_active_owner(now) {
         QueryRate::Often
-    } else if owner.is_none_or(|owner| sends_reports(owner.member)) && cx.config.is_on_link(side) {
+    } else if cx.config.is_on_link(side) {
         QueryRate::Never
     } else {
         QueryRate::Rarely

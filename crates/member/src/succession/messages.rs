@@ -4,7 +4,7 @@
 //! These messages are neither agreed on nor stored: each describes the moment at which it was sent,
 //! and old ones are ignored. They share the transport with the replica's messages, mostly in the
 //! heartbeat lane, and are recognized by a first byte that is not a valid version of the replica's
-//! envelope. A release that does not know them rejects them as an unknown version and continues.
+//! envelope.
 //!
 //! ```text
 //!    0      1 ...
@@ -14,15 +14,12 @@
 //!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused
 //!                              | silence }
 //! ```
-//!
-//! The message types after `answer` are sent only to members whose status messages carry a
-//! timestamp, which shows that their release knows those types.
 
 use crate::generated::message::Body;
 use crate::generated::{self as wire, NatAck, NatMappings};
 use crate::settings::Verdict;
 use crate::succession::config_digests::{Digests, Entries};
-use crate::succession::health::fault::{Fault, Faults};
+use crate::succession::health::fault::Faults;
 use crate::succession::health::report::HealthReport;
 use crate::targets::placement::{ListRequest, Part};
 use holdfast_api::{Done, Failure};
@@ -54,8 +51,7 @@ const REASON_BYTES_MAX: usize = 256;
 pub(crate) enum MemberMessage {
     /// The sender's status, sent to all members periodically and on every change.
     Status(StatusMessage, StatusExtension),
-    /// The sender stops on purpose. This is sent only to members whose status messages include a
-    /// health report.
+    /// The sender stops on purpose.
     Leaving,
     /// An operator's revocation, forwarded to the leader.
     Revoke { operator: u64, revocation: Revoked },
@@ -93,7 +89,7 @@ pub(crate) enum MemberMessage {
         /// The name and digest of each connection or target in the sender's configuration list.
         entries: Entries,
     },
-    /// A RADIUS server's Disconnect-Request, forwarded to the owner from feature level 17.
+    /// A RADIUS server's Disconnect-Request, forwarded to the owner.
     Disconnect {
         /// The sender's number for the forwarded RADIUS Disconnect-Request.
         ticket: u64,
@@ -161,18 +157,15 @@ pub(crate) struct Neighbour {
     pub(crate) mac: Option<MacAddr>,
 }
 
-/// The extended fields of a status message, which earlier releases neither send nor read.
+/// The part of a status message that is not kept as a whole, but goes to several components.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StatusExtension {
     /// The status message's creation time, on the sender's clock.
-    pub(crate) sent: Option<Nanos>,
+    pub(crate) sent: Nanos,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,
-    /// For the outside and the inside network, whether the member that sent this status message
-    /// receives nothing on that network. Only earlier releases act on this.
-    pub(crate) deaf: [bool; 2],
-    /// The results of the sender's health probes; `None` from a release that sends none.
-    pub(crate) health: Option<Box<HealthReport>>,
+    /// The results of the sender's health probes.
+    pub(crate) health: Box<HealthReport>,
     /// The ID of the sender's list of flow-to-target assignments; 0 for none.
     pub(crate) placements: u64,
     /// The sender's report on whether it can use the proposed configuration.
@@ -188,7 +181,7 @@ pub(crate) struct StatusMessage {
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
     pub(crate) port_macs: PortMacs,
-    /// The sender's own addresses on the inside network, which earlier releases do not report.
+    /// The sender's own addresses on the inside network.
     pub(crate) inside: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     /// The sender's health.
     pub(crate) fitness: Fitness,
@@ -399,7 +392,7 @@ impl MemberMessage {
         }
         Some(match wire::Message::decode(body).ok()?.body? {
             Body::Status(wire) => {
-                Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
+                Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire)?)
             }
             Body::NatMappings(batch) => Self::NatMappings(batch),
             Body::NatAck(ack) => Self::NatAck(ack),
@@ -468,25 +461,19 @@ impl StatusMessage {
             outside_up: self.fitness.outside_up,
             inside_up: self.fitness.inside_up,
             stalled_workers: self.fitness.stalled_workers,
-            // An earlier release knows no faults, and must not hand over to a member that has one.
-            warm: self.fitness.warm && self.fitness.faults.is_empty(),
-            warm_despite_faults: self.fitness.warm,
+            warm: self.fitness.warm,
             addresses_differ: self.fitness.addresses_differ,
-            outside_mute: self.fitness.faults.contains(Fault::Silent(Side::Outside)),
-            inside_mute: self.fitness.faults.contains(Fault::Silent(Side::Inside)),
             faults: self.fitness.faults.0,
             outside_verified: self.fitness.is_verified(Side::Outside),
             inside_verified: self.fitness.is_verified(Side::Inside),
             hosts_unverified: self.fitness.hosts_unverified.to_vec(),
-            health: extension.health.as_ref().map(|report| Box::new(report.to_wire())),
-            sent_ns: extension.sent.map(|sent| sent.0),
+            health: Some(Box::new(extension.health.to_wire())),
+            sent_ns: Some(extension.sent.0),
             round_trips: extension
                 .round_trips_ns
                 .iter()
                 .map(|(id, ns)| wire::RoundTrip { member: id.0, ns: *ns })
                 .collect(),
-            outside_deaf: extension.deaf[0],
-            inside_deaf: extension.deaf[1],
             placements: extension.placements,
             settings_read: extension.verdict.proposal,
             settings_problem: extension.verdict.problem.clone(),
@@ -496,9 +483,6 @@ impl StatusMessage {
 
     fn from_wire(wire: &wire::Status) -> Option<Self> {
         let mac = |bytes: &[u8]| bytes.try_into().ok().map(MacAddr);
-        let mut faults = Faults(wire.faults);
-        faults.set(Fault::Silent(Side::Outside), wire.outside_mute);
-        faults.set(Fault::Silent(Side::Inside), wire.inside_mute);
         Some(Self {
             incarnation: Incarnation(wire.incarnation),
             port_macs: PortMacs {
@@ -513,9 +497,9 @@ impl StatusMessage {
                 outside_up: wire.outside_up,
                 inside_up: wire.inside_up,
                 stalled_workers: wire.stalled_workers,
-                warm: wire.warm || wire.warm_despite_faults,
+                warm: wire.warm,
                 addresses_differ: wire.addresses_differ,
-                faults,
+                faults: Faults(wire.faults),
                 verified: [wire.outside_verified, wire.inside_verified],
                 hosts_unverified: wire.hosts_unverified.first_chunk().copied().unwrap_or_default(),
             },
@@ -548,29 +532,29 @@ impl Neighbour {
 }
 
 impl StatusExtension {
-    fn from_wire(wire: &wire::Status) -> Self {
-        Self {
-            sent: wire.sent_ns.map(Nanos),
+    fn from_wire(wire: &wire::Status) -> Option<Self> {
+        Some(Self {
+            sent: Nanos(wire.sent_ns?),
             round_trips_ns: wire
                 .round_trips
                 .iter()
                 .map(|it| (MemberId(it.member), it.ns))
                 .collect(),
-            deaf: [wire.outside_deaf, wire.inside_deaf],
-            health: wire.health.as_ref().map(|wire| Box::new(HealthReport::from_wire(wire))),
+            health: Box::new(HealthReport::from_wire(wire.health.as_ref()?)),
             placements: wire.placements,
             verdict: Verdict {
                 proposal: wire.settings_read,
                 problem: wire.settings_problem.clone(),
             },
             unready_sas: wire.unready_sas,
-        }
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::succession::health::fault::Fault;
     use proptest::prelude::*;
 
     const FIT: Fitness = Fitness::FIT;
@@ -583,10 +567,9 @@ mod tests {
         let status = StatusMessage { incarnation: Incarnation(7), port_macs, inside, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
         let extension = StatusExtension {
-            sent: Some(Nanos(77)),
+            sent: Nanos(77),
             round_trips_ns,
-            deaf: [false, true],
-            health: Some(Box::new(HealthReport {
+            health: Box::new(HealthReport {
                 worked: [(MemberId(2), [[true, false, true], [false, true, false]])].into(),
                 lost: vec![(MemberId(3), 4)],
                 has_bgp: true,
@@ -594,7 +577,7 @@ mod tests {
                 behind: vec![MemberId(3)],
                 traffic_problem: Some("target t1 fails its health check".to_owned()),
                 ..HealthReport::default()
-            })),
+            }),
             placements: 3,
             verdict: Verdict { proposal: 4, problem: "no [local]".to_owned() },
             unready_sas: 4_200,
@@ -650,15 +633,16 @@ mod tests {
     }
 
     #[test]
-    fn older_release_decodes_the_status_of_a_member_with_any_health_fault_as_not_ready() {
+    fn status_of_a_warm_member_with_a_fault_has_the_fields_that_level_35_reads() {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
-        fitness.faults.set(Fault::Disk, true);
+        fitness.faults.set(Fault::Silent(Side::Inside), true);
         let status =
             StatusMessage { incarnation: Incarnation(7), port_macs, inside: (None, None), fitness };
-        let wire = status.to_wire(&StatusExtension::default());
-        assert!(!wire.warm);
-        assert_eq!(StatusMessage::from_wire(&wire), Some(status));
+
+        let bytes = status.to_wire(&StatusExtension::default()).encode_to_vec();
+        // Field 19 has bit 1 of the faults, and field 20 is true.
+        assert!(bytes.windows(6).any(|it| it == [0x98, 1, 2, 0xa0, 1, 1]));
     }
 
     proptest! {

@@ -9,7 +9,7 @@ use crate::succession::messages::{Fitness, StatusExtension, StatusMessage};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Nanos, Side};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// One member's latest status message.
@@ -48,8 +48,6 @@ pub(crate) struct OtherMembers {
     faults_began: BTreeMap<(MemberId, Fault), Nanos>,
     /// The number of Child SAs that each member has yet to prepare for a failover.
     unready_sas: BTreeMap<MemberId, u64>,
-    /// The members whose status messages ask for an echo, which measures the round-trip time.
-    echoing: BTreeSet<MemberId>,
 }
 
 impl OtherMembers {
@@ -142,25 +140,18 @@ impl OtherMembers {
         extension: StatusExtension,
     ) {
         self.reported_round_trips.insert(from, extension.round_trips_ns);
-        if let (Some(mut report), Some(sent)) = (extension.health, extension.sent) {
-            // The whole round trip is subtracted, because all of the delay may be in this
-            // direction.
-            let delay_ns = self.round_trip_ns(now, from).unwrap_or(0);
-            report.rebase(sent, Nanos(now.0.saturating_sub(delay_ns)));
-            let worked = self.worked.entry(from).or_default().iter_mut().flatten();
-            for (worked, streak) in worked.zip(report.answers.iter().flatten()) {
-                *worked |= streak.is_some();
-            }
-            self.reports.insert(from, *report);
-        } else {
-            self.reports.remove(&from);
+        let mut report = extension.health;
+        // The whole round trip is subtracted, because all of the delay may be in this
+        // direction.
+        let delay_ns = self.round_trip_ns(now, from).unwrap_or(0);
+        report.rebase(extension.sent, Nanos(now.0.saturating_sub(delay_ns)));
+        let worked = self.worked.entry(from).or_default().iter_mut().flatten();
+        for (worked, streak) in worked.zip(report.answers.iter().flatten()) {
+            *worked |= streak.is_some();
         }
+        self.reports.insert(from, *report);
+
         self.unready_sas.insert(from, extension.unready_sas);
-        if extension.sent.is_some() {
-            self.echoing.insert(from);
-        } else {
-            self.echoing.remove(&from);
-        }
     }
 
     /// Returns the number of Child SAs that a member last reported as not yet prepared.
@@ -168,8 +159,8 @@ impl OtherMembers {
         self.unready_sas.get(&member).copied().unwrap_or(0)
     }
 
-    /// Returns whether a member runs a release that sends and answers health probes.
-    pub(crate) fn supports_probes(&self, member: MemberId) -> bool {
+    /// Returns whether a member has ever sent its status, which a witness never does.
+    pub(crate) fn has_reported(&self, member: MemberId) -> bool {
         self.reports.contains_key(&member)
     }
 
@@ -200,18 +191,6 @@ impl OtherMembers {
     pub(crate) fn member_at(&self, side: Side, host: MacAddr) -> Option<MemberId> {
         let at = self.known.iter().filter(|(_, it)| it.message.port_macs.on(side) == host);
         at.max_by_key(|(_, other_member)| other_member.heard).map(|(id, _)| *id)
-    }
-
-    /// Returns whether a member's release supports echo replies to status messages, and therefore
-    /// also the reports of neighbours' MAC addresses.
-    pub(crate) fn supports_echoes(&self, member: MemberId) -> bool {
-        self.echoing.contains(&member)
-    }
-
-    /// Returns whether a cluster member is known to run an earlier release, which does not report
-    /// its neighbours' MAC addresses.
-    pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
-        self.known.contains_key(&member) && !self.supports_echoes(member)
     }
 
     /// Returns the median round-trip time to a member, if it has answered recently.

@@ -14,7 +14,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::targets::Targets;
 use holdfast_api::Problem;
-use holdfast_cluster::{Command, MemberId, TargetId, level};
+use holdfast_cluster::{Command, MemberId, TargetId};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 
@@ -40,9 +40,6 @@ impl AgentReport {
 impl Targets {
     /// Compares the agents that are connected to this member with the recorded ones.
     pub(crate) fn agent_report(&self, cx: &Context) -> AgentReport {
-        if cx.level() < level::SELF_KNOWLEDGE {
-            return AgentReport::default();
-        }
         let state = cx.replica.state();
         let missing = state.agents().filter(|id| !self.has_joined(*id));
         let unrecorded = self.notices.joined().filter(|id| !state.has_agent(*id));
@@ -68,7 +65,6 @@ impl Context {
     /// Returns whether this cluster is new, and its file says that a target has an agent.
     fn expects_agent(&self, target: &TargetConfig) -> bool {
         self.replica.state().settings().generation() == 0
-            && self.level() >= level::SELF_KNOWLEDGE
             && self.config.expected_agents.contains(&target.name)
     }
 
@@ -88,7 +84,7 @@ impl Member {
     /// forget those of removed targets. A proposal that is lost is repeated in the next round.
     pub(crate) fn record_agents(&mut self, now: Nanos) {
         let Self { cx, targets, succession, settings, .. } = self;
-        if now < targets.next_agent_round || cx.level() < level::SELF_KNOWLEDGE {
+        if now < targets.next_agent_round {
             return;
         }
         targets.next_agent_round = now.plus_ms(limits::STATUS_MESSAGE_MS);

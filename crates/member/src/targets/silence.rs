@@ -27,7 +27,7 @@ use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
 use findings::{Findings, Ignored};
 use holdfast_api::Problem;
-use holdfast_cluster::{MemberId, Mutation, TargetId, level, mutated};
+use holdfast_cluster::{MemberId, Mutation, TargetId, mutated};
 use holdfast_datapath::{Handshakes, WorkerCommand};
 use holdfast_ike::identity_of;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4};
@@ -88,7 +88,7 @@ impl Silence {
         }
         self.replace(tables, now, findings);
 
-        if now < self.reported_until && cx.level() >= level::SERVERS {
+        if now < self.reported_until {
             let report = MemberMessage::Silence(self.findings.to_wire());
             for member in cx.replica.configuration().members() {
                 if member != cx.config.id && !cx.replica.is_witness(member) {

@@ -231,12 +231,10 @@ fn learned_network_leads_into_the_tunnel_unless_it_is_part_of_a_route_of_the_mac
 }
 
 #[test]
-fn peers_syn_keeps_its_ttl_unless_it_is_cut_short_or_an_earlier_release_may_listen() {
+fn peers_syn_keeps_its_ttl_unless_it_is_cut_short() {
     let ports = cluster_ports::ClusterPorts::default();
-    for (has_earlier_members, len, ttl) in
-        [(false, 40, 64), (true, 40, 31), (false, 28, 31), (false, 36, 31)]
-    {
-        ports.set(&[7_000], has_earlier_members);
+    ports.set(&[7_000]);
+    for (len, ttl) in [(40, 64), (28, 31), (36, 31)] {
         let header = ipv4::Repr { ttl: 64, ..ipv4::Repr::new(PEER, FAR, 6, 0) };
         let packet = frame::ipv4_packet(&header, &syn(PEER, FAR, 7_000)[20..len]);
         let mut frame = frame::ethernet_frame(NEIGHBOUR_MAC, NEIGHBOUR_MAC, &packet);

@@ -4,7 +4,6 @@ use super::{ConnectionTables, TablesKeeper};
 use crate::context::Context;
 use crate::succession::Succession;
 use crate::{Connection, Member};
-use holdfast_cluster::level;
 use holdfast_datapath::{ConnectionNetworks, HostTable, LearnedAddresses, MachineRoutes};
 use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, SocketAddr};
@@ -75,7 +74,6 @@ pub(super) fn table(
     let is_open = traffic.addresses.nat.machine_networks && traffic.own.host_address().is_some();
     let [outside_v6, inside_v6] = traffic.own.v6;
     Some(Box::new(HostTable {
-        has_earlier_members: cx.level() < level::BALANCER,
         // No reply could return without an inside IPv6 address.
         own_v6: inside_v6
             .or(outside_v6.filter(|_| traffic.is_one_port))

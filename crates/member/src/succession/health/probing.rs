@@ -199,8 +199,7 @@ impl OtherMembers {
     fn members_to_probe(&self, cx: &Context, now: Nanos, side: Side) -> Vec<(MemberId, MacAddr)> {
         let can_answer = |id: MemberId| {
             let fitness = self.fitness(now, id)?;
-            let can =
-                self.supports_probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
+            let can = fitness.is_up(side) && fitness.stalled_workers == 0;
             self.port_macs(id).filter(|_| can).map(|hosts| (id, hosts.on(side)))
         };
         cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()

@@ -22,7 +22,7 @@ use crate::limits;
 use crate::networks::tables::TablesKeeper;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
-use holdfast_cluster::{Epoch, MemberId, Owner, TargetId, level};
+use holdfast_cluster::{Epoch, MemberId, Owner, TargetId};
 use holdfast_datapath::{FlowInfo, Placement, WorkerCommand};
 use holdfast_packet::{Flow, Nanos, ipv4};
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +129,7 @@ impl Incoming {
 }
 
 fn is_possible(cx: &Context) -> bool {
-    cx.level() >= level::SERVERS && !cx.config.targets().is_empty()
+    !cx.config.targets().is_empty()
 }
 
 fn seconds_left(now: Nanos, until: Nanos) -> u32 {
