@@ -24,10 +24,19 @@ pub(crate) struct Record {
     /// the setting's digest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) options: BTreeMap<String, Digests>,
+    /// For each digest above that covers a readable password, the digest with the password's hash
+    /// instead. The cluster may convert the password after the file has lost it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) hashed: BTreeMap<String, String>,
 }
 
 impl Record {
     pub(crate) fn load(data_dir: &Path) -> Option<Self> {
         toml::from_str(&read_text(&data_dir.join(FILE), CONFIG_BYTES_MAX).ok()?).ok()
+    }
+
+    /// Returns what `digest` would be if its user's password were a hash.
+    pub(crate) fn as_hashed<'a>(&'a self, digest: &'a String) -> &'a String {
+        self.hashed.get(digest).unwrap_or(digest)
     }
 }

@@ -568,8 +568,8 @@ fn find_file_edits(
     applied: &mut AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
-    let (written, in_force) = (document.settings(), startup.in_force.as_ref());
-    let file = &in_force.map_or_else(|| written.clone(), |it| applied.in_stored_form(written, it));
+    let (file, in_force) = (document.settings(), startup.in_force.as_ref());
+    note(applied.complete(file, in_force));
     let (removals, held) =
         applied.removals(file, in_force).into_iter().partition(|name| match allowed {
             Removals::All => true,
@@ -583,12 +583,6 @@ fn find_file_edits(
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
-    // The review judges a password, and not its hash.
-    for (name, text) in &mut edits {
-        if text.as_ref() == file.get(&*name).map(Setting::text) {
-            *text = written.get(&*name).map(|it| it.text().clone());
-        }
-    }
     // New list entries are appended in the order of the edits.
     edits.sort_by_cached_key(|(name, _)| file.get(name).map(Setting::rank));
     let order_warning = in_force.and_then(|in_force| order_warning(file, in_force, &edits));

@@ -8,6 +8,9 @@
 //!            yes: an edit; apply it to all members
 //!            no:  merge the options; an option that both have changed is a conflict
 //! ```
+//!
+//! The cluster may replace a user's password with its hash at any time. That is not a change, so
+//! values are compared with the cluster's in their hashed form.
 
 use super::{Edits, Names, note};
 use crate::common::applied_record::{Digests, FILE, Record};
@@ -16,10 +19,9 @@ use crate::config::shared::{Document, setting, text_of};
 use crate::config::text;
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
-use holdfast_member::{Hashing, with_hashed_password};
+use holdfast_member::with_hashed_password;
 use holdfast_options::daemon::user;
 use holdfast_options::stored;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -30,6 +32,8 @@ use zeroize::Zeroizing;
 /// The number of bytes of a configuration setting's digest that are kept: enough that no edit goes
 /// unnoticed.
 const DIGEST_BYTES: usize = 16;
+
+const USER_PREFIX: &str = "user.";
 
 /// The record of the settings in the member's configuration file, as they were last applied.
 #[derive(Debug)]
@@ -47,8 +51,6 @@ pub(super) struct AppliedFile {
 struct Followed {
     text_hash: u64,
     file: Document,
-    /// The file's settings in their [stored form](AppliedFile::in_stored_form).
-    settings: SettingMap,
     in_force: SettingMap,
 }
 
@@ -64,47 +66,41 @@ impl AppliedFile {
         data_dir.join(FILE).exists()
     }
 
-    /// Returns the file's settings with a hash for each password that the cluster stores as one. The
-    /// record is converted too, so that a password's new form is not taken for an edit.
-    pub(super) fn in_stored_form(
+    /// Adds the hashed forms that are missing from a record of release 0.3.0.
+    pub(super) fn complete(
         &mut self,
         file: &SettingMap,
-        in_force: &SettingMap,
-    ) -> SettingMap {
-        let (mut converted, mut record) = (file.clone(), self.record.clone());
-        let hashes_all = Hashing::of(in_force) == Hashing::All;
-
-        for (name, written) in
-            file.with_prefix("user.").filter(|(it, _)| !self.is_settled(file, in_force, it))
-        {
-            let Some(hashed) = with_hashed_password(written.text()) else { continue };
-            let hashed = Setting::new(written.rank(), hashed);
-            let has_hash = |it: &Setting| stored::find(text_of(it), user::NT_HASH).is_some();
-            let (other, stored) = match hashes_all || in_force.get(name).is_some_and(has_hash) {
-                true => (written, &hashed),
-                false => (&hashed, written),
-            };
-
-            let other = self.digest(other);
-            let lists =
-                record.iter_mut().flat_map(|it| it.in_force.iter_mut().chain([&mut it.file]));
-            for digest in lists.filter_map(|it| it.get_mut(name)).filter(|it| **it == other) {
-                *digest = self.digest(stored);
-            }
-            converted.insert(name.clone(), stored.clone());
-        }
-
-        if let Some(record) = record.filter(|it| Some(it) != self.record.as_ref()) {
-            note(self.save(record.clone()));
-            self.record = Some(record);
-        }
-        converted
+        in_force: Option<&SettingMap>,
+    ) -> io::Result<()> {
+        let Some(mut record) = self.record.clone() else { return Ok(()) };
+        self.note_hashes(&mut record, file, in_force);
+        self.save(record)
     }
 
-    /// Returns whether the file, the cluster and the record all have the same text for a setting.
-    fn is_settled(&self, file: &SettingMap, in_force: &SettingMap, name: &str) -> bool {
-        let applied = self.record.as_ref().and_then(|it| it.file.get(name));
-        agree(file, in_force, name) && applied == file.get(name).map(|it| self.digest(it)).as_ref()
+    /// Records the hashed form of each recorded password that the file or the cluster still shows.
+    fn note_hashes(&self, record: &mut Record, file: &SettingMap, in_force: Option<&SettingMap>) {
+        let settings = record.in_force.iter().chain([&record.file]).flat_map(Digests::values);
+        let passwords = record.options.values().filter_map(|it| it.get(user::PASSWORD.name));
+        let recorded: BTreeSet<_> = settings.chain(passwords).collect();
+        record.hashed.retain(|digest, _| recorded.contains(digest));
+
+        for (name, readable) in in_force.into_iter().chain([file]).flat_map(users) {
+            let Some(hashed) = hashed(name, readable) else { continue };
+            let mut pairs = vec![(self.digest(readable), self.digest(&hashed))];
+            if record.file.get(name).is_some_and(|it| record.options.contains_key(it)) {
+                let password = self.option_digests(readable).remove(user::PASSWORD.name);
+                pairs.extend(password.zip(self.option_digests(&hashed).remove(user::NT_HASH.name)));
+            }
+            record.hashed.extend(pairs.into_iter().filter(|(it, _)| recorded.contains(it)));
+        }
+    }
+
+    /// Returns whether the file's setting is the one that was last applied. Release 0.3.0 may have
+    /// recorded its hashed form.
+    fn is_unedited(&self, record: &Record, name: &str, written: &Setting) -> bool {
+        record.file.get(name).is_some_and(|applied| {
+            *applied == self.digest(written) || *applied == self.hashed_digest(name, written)
+        })
     }
 
     /// Returns the edits made to the configuration file since it was last applied, except those
@@ -112,22 +108,24 @@ impl AppliedFile {
     /// applied.
     fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
         let Some(record) = &self.record else { return Edits::new() };
-        let of_file =
-            file.iter().filter(|(name, it)| record.file.get(*name) != Some(&self.digest(it)));
-        let of_file = of_file.map(|(name, it)| (name.clone(), Some(it.text().clone())));
+        let is_in_force = |name| in_force.is_some_and(|it| agree(file, it, name));
+        let edited = file.iter().filter(|(name, it)| !self.is_unedited(record, name, it));
+        let edited = edited.filter(|(name, _)| !is_in_force(name.as_str()));
+        let edited = edited.map(|(name, it)| (name.clone(), Some(it.text().clone())));
+
         let gone = record.file.keys().filter(|name| !file.contains_key(*name));
-        let all = of_file.chain(gone.map(|name| (name.clone(), None)));
-        let Some(in_force) = in_force else { return all.collect() };
-        all.filter(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref()).collect()
+        let gone = gone.filter(|name| in_force.is_none_or(|it| it.contains_key(*name)));
+        edited.chain(gone.map(|name| (name.clone(), None))).collect()
     }
 
     /// Returns the edits that could also result from an accidentally truncated configuration file:
     /// settings that are gone, and entries that have lost options and gained none.
     pub(super) fn removals(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Names {
         let is_removal = |name: &String| {
-            let Some(after) = file.get(name).map(options) else { return true };
-            let applied = self.applied_options(name).map(|it| it.keys().map(Into::into).collect());
-            let before = applied.or_else(|| in_force.and_then(|all| all.get(name)).map(options));
+            let options_in = |all: &SettingMap| all.get(name).map(|it| options(name, it));
+            let Some(after) = options_in(file) else { return true };
+            let applied = self.applied_options(name).map(|it| it.into_keys().collect());
+            let before = applied.or_else(|| options_in(in_force?));
             before.is_some_and(|before| after.len() < before.len() && after.is_subset(&before))
         };
         let edits = self.all_edits(file, in_force);
@@ -151,8 +149,9 @@ impl AppliedFile {
         let Some((record, in_force)) = self.record.as_ref().zip(in_force) else { return Ok(all) };
         let then = record.in_force.as_ref();
         let is_overtaken = |name: &String| {
-            let now = in_force.get(name).map(|it| self.digest(it));
-            then.is_some_and(|then| then.get(name) != now.as_ref())
+            let (Some(then), now) = (then, in_force.get(name)) else { return false };
+            let now = now.map(|it| self.hashed_digest(name, it));
+            then.get(name).map(|it| record.as_hashed(it)) != now.as_ref()
         };
         let mut conflicts = Vec::new();
         for (name, to) in all.iter_mut().filter(|(name, _)| is_overtaken(name)) {
@@ -163,37 +162,48 @@ impl AppliedFile {
         if conflicts.is_empty() { Ok(all) } else { Err(conflicts) }
     }
 
-    fn applied_options(&self, name: &str) -> Option<&Digests> {
-        self.record.as_ref().and_then(|it| it.options.get(it.file.get(name)?))
+    /// Returns the digests of a setting's options when it was last applied, in their hashed form.
+    fn applied_options(&self, name: &str) -> Option<Digests> {
+        let record = self.record.as_ref()?;
+        let options = record.options.get(record.file.get(name)?)?.iter();
+        let hashed = options.map(|(option, digest)| {
+            (compared_name(name, option).to_owned(), record.as_hashed(digest).clone())
+        });
+        Some(hashed.collect())
     }
 
     /// Returns the cluster's setting with the options that were edited in the file, unless the
     /// cluster has changed one of them too.
     fn merged(&self, name: &str, file: &SettingMap, in_force: &SettingMap) -> Option<SecretBytes> {
         let applied = self.applied_options(name)?;
-        let table = |all: &SettingMap| text_of(all.get(name)?).parse::<Table>().ok();
-        let (mut edited, mut merged) = (table(file)?, table(in_force)?);
-        let [of_file, of_cluster] = [&edited, &merged].map(|it| self.option_digests(it));
-        for option in BTreeSet::from_iter(applied.keys().chain(of_file.keys())) {
-            let [base, ours, theirs] = [applied, &of_file, &of_cluster].map(|it| it.get(option));
-            match edited.remove(option) {
-                _ if ours == base || ours == theirs => {}
-                _ if theirs != base => return None,
-                Some(value) => drop(merged.insert(option.clone(), value)),
-                None => drop(merged.remove(option)),
+        let (written, stored) = (file.get(name)?, in_force.get(name)?);
+        let [of_file, of_cluster] = [written, stored]
+            .map(|it| self.option_digests(hashed(name, it).as_ref().unwrap_or(it)));
+
+        let mut edited = BTreeSet::new();
+        for option in applied.keys().chain(of_file.keys()) {
+            let [base, ours, theirs] = [&applied, &of_file, &of_cluster].map(|it| it.get(option));
+            if ours == base || ours == theirs {
+                continue;
             }
+            if theirs != base {
+                return None;
+            }
+            edited.insert(option.as_str());
         }
+
+        let is_edited = |option: &str| edited.contains(compared_name(name, option));
+        let (written, mut merged) = (table(written)?, table(stored)?);
+        merged.retain(|option, _| !is_edited(option) || written.contains_key(option));
+        merged.extend(written.into_iter().filter(|(option, _)| is_edited(option)));
         Some(setting(0, merged).text().clone())
     }
 
-    fn option_digests(&self, options: &Table) -> Digests {
-        let digest = |(name, value): (&String, &Value)| {
-            (
-                name.clone(),
-                self.digest(&setting(0, Table::from_iter([(name.clone(), value.clone())]))),
-            )
+    fn option_digests(&self, entry: &Setting) -> Digests {
+        let digest = |(name, value): (String, Value)| {
+            (name.clone(), self.digest(&setting(0, Table::from_iter([(name, value)]))))
         };
-        options.iter().map(digest).collect()
+        table(entry).into_iter().flatten().map(digest).collect()
     }
 
     /// Records the options of the unedited settings that differ from the cluster's, so that a later
@@ -206,10 +216,7 @@ impl AppliedFile {
         {
             let Some(applied) = record.file.get(name) else { continue };
             let options = known.remove(applied).or_else(|| {
-                let table = text_of(setting).parse::<Table>().ok();
-                table
-                    .filter(|_| *applied == self.digest(setting))
-                    .map(|it| self.option_digests(&it))
+                self.is_unedited(record, name, setting).then(|| self.option_digests(setting))
             });
             record.options.extend(options.map(|it| (applied.clone(), it)));
         }
@@ -226,19 +233,24 @@ impl AppliedFile {
         in_force: Option<&SettingMap>,
         held: &Names,
     ) -> io::Result<()> {
-        let mut digests: Digests =
-            file.iter().map(|(name, setting)| (name.clone(), self.digest(setting))).collect();
+        let digest_of = |(name, it): (&String, &Setting)| (name.clone(), self.digest(it));
+        let mut digests: Digests = file.iter().map(digest_of).collect();
         let Some(mut record) = self.record.clone() else {
-            let says = |(name, it): &(&String, &Setting)| file.get(*name) == Some(*it);
-            let in_force = in_force.map(|all| {
-                let alike = all.iter().filter(says);
-                alike.map(|(name, it)| (name.clone(), self.digest(it))).collect()
+            let alike = in_force.map(|all| {
+                all.iter().filter(|(name, _)| agree(file, all, name)).map(digest_of).collect()
             });
-            return self.save(Record { file: digests, in_force, ..Record::default() });
+            let mut record = Record { file: digests, in_force: alike, ..Record::default() };
+            self.note_hashes(&mut record, file, in_force);
+            return self.save(record);
         };
         digests.retain(|name, _| !held.contains(name));
-        let waiting = record.file.iter().filter(|(name, _)| held.contains(*name));
-        digests.extend(waiting.map(|(name, digest)| (name.clone(), digest.clone())));
+        let is_unedited =
+            |name| file.get(name).is_some_and(|it| self.is_unedited(&record, name, it));
+        let kept = record
+            .file
+            .iter()
+            .filter(|(name, _)| held.contains(*name) || is_unedited(name.as_str()));
+        digests.extend(kept.map(|(name, digest)| (name.clone(), digest.clone())));
         if let Some(in_force) = &mut record.in_force {
             let is_new =
                 |(name, digest): &(&String, &String)| record.file.get(*name) != Some(*digest);
@@ -249,6 +261,7 @@ impl AppliedFile {
         }
         record.file = digests;
         in_force.into_iter().for_each(|it| self.note_options(&mut record, file, it));
+        self.note_hashes(&mut record, file, in_force);
         self.save(record)
     }
 
@@ -260,7 +273,7 @@ impl AppliedFile {
         let all = || in_force.iter().map(|(name, it)| (name.clone(), self.digest(it)));
         let known = record.in_force.get_or_insert_with(|| all().collect());
         for (name, digest) in all().filter(|(name, _)| agree(file, in_force, name)) {
-            record.file.insert(name.clone(), digest.clone());
+            record.file.extend(file.get(&name).map(|it| (name.clone(), self.digest(it))));
             known.insert(name, digest);
         }
         // An entry that both have lost can be added again without a conflict.
@@ -268,6 +281,7 @@ impl AppliedFile {
             digests.retain(|name, _| file.contains_key(name) || in_force.contains_key(name));
         }
         self.note_options(&mut record, file, in_force);
+        self.note_hashes(&mut record, file, Some(in_force));
         self.save(record)
     }
 
@@ -284,20 +298,18 @@ impl AppliedFile {
         let unaffected = self.followed.take().filter(|last| {
             let is_affected = |name: &&String| self.is_affected(last, in_force, name);
             last.text_hash == text_hash
-                && Hashing::of(&last.in_force) == Hashing::of(in_force)
                 && !last.in_force.differences(in_force).iter().any(is_affected)
         });
-        let (file, settings) = match unaffected {
-            Some(last) => (last.file, last.settings),
+        let file = match unaffected {
+            Some(last) => last.file,
             None => {
                 let directory = path.parent().unwrap_or(Path::new("."));
                 let Ok(file) = Document::parse(&text, directory) else { return Ok(()) };
-                let settings = self.in_stored_form(file.settings(), in_force);
-                self.follow(&settings, in_force)?;
-                (file, settings)
+                self.follow(file.settings(), in_force)?;
+                file
             }
         };
-        self.followed = Some(Followed { text_hash, file, settings, in_force: in_force.clone() });
+        self.followed = Some(Followed { text_hash, file, in_force: in_force.clone() });
         Ok(())
     }
 
@@ -308,27 +320,24 @@ impl AppliedFile {
             return Ok(());
         };
         let is_first_change = |name: &&String| {
-            last.settings.contains_key(*name) && self.applied_options(name).is_none()
+            last.file.settings().contains_key(*name) && self.applied_options(name).is_none()
         };
         if !last.in_force.differences(in_force).iter().any(is_first_change) {
             return Ok(());
         }
 
         let (mut record, known) = (record.clone(), record.options.clone());
-        self.note_options(&mut record, &last.settings, in_force);
+        self.note_options(&mut record, last.file.settings(), in_force);
         record.options.extend(known);
+        self.note_hashes(&mut record, last.file.settings(), Some(in_force));
         self.save(record)
     }
 
     /// Returns whether a cluster-wide change of the setting `name` may have made it agree with the
     /// member's configuration file, so that the record of the applied file must be updated.
     fn is_affected(&self, last: &Followed, in_force: &SettingMap, name: &str) -> bool {
-        if last.settings.contains_key(name) {
-            let forms = [&last.settings, last.file.settings()];
-            let hashed = last.settings.get(name).and_then(|it| with_hashed_password(it.text()));
-            last.file.embeds_file(name)
-                || forms.iter().any(|it| agree(it, in_force, name))
-                || hashed.is_some_and(|it| in_force.get(name).map(Setting::text) == Some(&it))
+        if last.file.settings().contains_key(name) {
+            last.file.embeds_file(name) || agree(last.file.settings(), in_force, name)
         } else {
             self.record.as_ref().is_some_and(|record| record.file.contains_key(name))
         }
@@ -352,16 +361,44 @@ impl AppliedFile {
         let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);
         hex::encode(digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default())
     }
+
+    fn hashed_digest(&self, name: &str, setting: &Setting) -> String {
+        self.digest(hashed(name, setting).as_ref().unwrap_or(setting))
+    }
 }
 
-/// Returns whether two configurations both have the setting `name`, with the same text.
-fn agree(one: &SettingMap, other: &SettingMap, name: &str) -> bool {
-    one.get(name).zip(other.get(name)).is_some_and(|(one, other)| one.text() == other.text())
+fn users(all: &SettingMap) -> impl Iterator<Item = (&String, &Setting)> {
+    all.with_prefix(USER_PREFIX)
 }
 
-/// Returns the names of the options in a configuration setting.
-fn options(setting: &Setting) -> BTreeSet<Cow<'_, str>> {
-    stored::parse(text_of(setting)).map(|it| it.name).filter(|it| !it.is_empty()).collect()
+/// Returns a setting with the hash in place of the password, if it is a user with a readable one.
+fn hashed(name: &str, setting: &Setting) -> Option<Setting> {
+    let user = name.starts_with(USER_PREFIX).then_some(setting)?;
+    Some(Setting::new(user.rank(), with_hashed_password(user.text())?))
+}
+
+/// Returns the name that an option has in the hashed form of the setting `name`.
+fn compared_name<'a>(name: &str, option: &'a str) -> &'a str {
+    let is_password = name.starts_with(USER_PREFIX) && option == user::PASSWORD.name;
+    if is_password { user::NT_HASH.name } else { option }
+}
+
+/// Returns whether the cluster has the file's setting `name`, as it is written or in its hashed form.
+fn agree(file: &SettingMap, in_force: &SettingMap, name: &str) -> bool {
+    file.get(name).zip(in_force.get(name)).is_some_and(|(written, stored)| {
+        written.text() == stored.text()
+            || hashed(name, written).is_some_and(|it| it.text() == stored.text())
+    })
+}
+
+fn table(setting: &Setting) -> Option<Table> {
+    text_of(setting).parse().ok()
+}
+
+/// Returns the names of the options in the hashed form of the setting `name`.
+fn options(name: &str, setting: &Setting) -> BTreeSet<String> {
+    let statements = stored::parse(text_of(setting)).filter(|it| !it.name.is_empty());
+    statements.map(|it| compared_name(name, &it.name).to_owned()).collect()
 }
 
 #[cfg(test)]

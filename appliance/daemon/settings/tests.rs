@@ -1,3 +1,5 @@
+mod file_users;
+
 use super::*;
 
 const FILE: &str = r#"
