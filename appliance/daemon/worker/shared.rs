@@ -1,6 +1,7 @@
 //! Ports on an interface that is shared with the kernel.
 
 mod claims;
+mod hidden;
 mod port;
 mod report;
 mod routes;

@@ -73,7 +73,11 @@ fn peers_via_router(parsed: Parsed<'_>) -> Option<ChangedDefault> {
 }
 
 fn nat_bypass(parsed: Parsed<'_>) -> Option<ChangedDefault> {
-    let is_guarded = |it: &Connection| it.allow.is_some() && it.forwarding.allow_both_ways;
+    // Rules in both directions never kept the machine's other networks from opening flows.
+    let has_other_networks = parsed.traffic.addresses.nat.machine_networks;
+    let is_guarded = |it: &Connection| {
+        it.allow.is_some() && it.forwarding.allow_both_ways && !has_other_networks
+    };
     let is_open = parsed.traffic.tunnel.allows_nat_bypass;
 
     let names = connections(parsed, |it| it.source_nat.is_on() && !is_guarded(it) && !is_open)?;

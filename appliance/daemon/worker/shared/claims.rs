@@ -1,6 +1,7 @@
 //! Makes the filter and the routes of a shared interface follow the workers' tables. A thread does
 //! this, because the kernel can take longer than a lease lasts.
 
+use super::hidden::hidden_ranges;
 use super::report::{Reporter, Reports};
 use super::routes::RoutePublisher;
 use super::spis::{SpiFollower, SpiSource};
@@ -51,6 +52,7 @@ struct Facts {
     routers: Vec<IpAddr>,
     own: Option<IpAddr>,
     has_bgp_neighbours: bool,
+    allows_nat_bypass: bool,
     host: HostTable,
 }
 
@@ -76,6 +78,7 @@ impl Facts {
             routers: routers.into_iter().flatten().map(IpAddr::V4).collect(),
             own: own.map(IpAddr::V4),
             has_bgp_neighbours: tables.bgp_neighbours.iter().any(IpAddr::is_ipv4),
+            allows_nat_bypass: tables.tunnel.allows_nat_bypass,
             host,
         })
     }
@@ -128,6 +131,7 @@ impl Facts {
         claims.peers = Peers {
             reach_networks: self.host.reach_networks,
             pools: networks.pools.iter().filter_map(subnet_of).collect(),
+            hidden: if self.allows_nat_bypass { Vec::new() } else { hidden_ranges(networks) },
             networks: networks.remote.iter().filter(is_remote).flat_map(prefixes).collect(),
             learned: learned_within(&self.host.learned, filters.map(|(_, range)| *range)),
             configured: networks.remote.iter().flat_map(prefixes).collect(),
@@ -357,7 +361,7 @@ mod tests {
                 local,
                 remote,
                 learning: [0].into(),
-                pools: Vec::new(),
+                ..ConnectionNetworks::default()
             });
             let host = HostTable { networks, learned: learned.clone(), ..HostTable::default() };
             let facts = Facts { own: Some([10, 0, 0, 7].into()), host, ..Facts::default() };
@@ -393,6 +397,7 @@ mod tests {
             pools: vec![network(1), AddressRange::V4([10, 3, 0, 1].into(), [10, 3, 0, 254].into())],
             local: vec![(0, network(0)), (1, network(9))],
             learning: BTreeSet::new(),
+            translated: [1].into(),
             remote: vec![(0, network(0)), (0, network(1)), (0, half), (1, network(3))],
         });
         let [own, inside, member] =
@@ -408,6 +413,9 @@ mod tests {
             (vec![member, inside], Some(inside))
         );
         assert_eq!(facts.claims(&[Side::Outside], true), Claims::default());
+        assert_eq!(peers.hidden, [Ipv4Addr::new(10, 3, 0, 0)..=Ipv4Addr::new(10, 3, 0, 255)]);
+        facts.allows_nat_bypass = true;
+        assert_eq!(facts.claims(&Side::ALL, false).peers.hidden, []);
         let containers =
             MachineRoute { network: [10, 8, 0, 0].into(), length: 15, next_hop: NextHop::Kernel };
         facts.host.routes = Some(MachineRoutes::new(vec![containers]).into());

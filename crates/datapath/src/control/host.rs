@@ -55,6 +55,8 @@ pub struct ConnectionNetworks {
     pub local: Vec<(usize, AddressRange)>,
     /// The connections whose remote networks only filter the routes that BGP learns.
     pub learning: BTreeSet<usize>,
+    /// The connections that have source NAT.
+    pub translated: BTreeSet<usize>,
     /// The ranges that pools lease.
     pub pools: Vec<AddressRange>,
 }
@@ -223,6 +225,12 @@ impl Tables {
             (_, IpAddr::V6(to)) => Ok(own.filter(|_| host.own_v6 == Some(to))),
             _ => Ok(own.filter(|own| *own == destination)),
         }
+    }
+
+    /// Returns whether the machine's kernel forwards peers' packets to `address`.
+    pub(crate) fn is_behind_kernel(&self, address: Ipv4Addr) -> bool {
+        let routes = self.host.as_ref().and_then(|it| it.routes.as_ref());
+        routes.and_then(|it| self.machine_route(it, address.into())) == Some(NextHop::Kernel)
     }
 
     /// Returns the machine's route to an address, if the route is narrower than the inside network

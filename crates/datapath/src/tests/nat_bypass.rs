@@ -8,9 +8,11 @@ use super::source_nat::{
     ALICE, OTHER_HOST, PROTOCOLS, ROUTER, SERVER, error, long_udp, only, udp, unfragmentable,
 };
 use crate::DropReason::NatBypassed;
-use crate::{HostTable, NatBlock, NatPeer};
-use holdfast_packet::{FlowKey, Side};
+use crate::{HostTable, MachineRoutes, NatBlock, NatPeer};
+use holdfast_packet::route::{MachineRoute, NextHop};
+use holdfast_packet::{FlowKey, Side, frame};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 #[test]
 fn host_reaches_a_translated_peer_only_through_a_nat_port_unless_the_bypass_is_allowed() {
@@ -54,6 +56,28 @@ fn machine_and_errors_about_a_service_reach_a_translated_peer() {
     for packet in [udp((machine, 22), ALICE), error(ROUTER, &udp(ALICE, (COMMON, 80)))] {
         assert_eq!(bench.download(std::slice::from_ref(&packet)), only(&packet));
     }
+}
+
+#[test]
+fn machines_other_network_reaches_a_translated_peer_only_through_the_kernel() {
+    let (mut bench, host) = (Bench::with_source_nat(), Ipv4Addr::new(192, 168, 7, 2));
+    let route = MachineRoute { network: host, length: 32, next_hop: NextHop::Kernel };
+    let routes = Some(Arc::new(MachineRoutes::new(vec![route])));
+    bench.tables.member.v4 = [Some(Ipv4Addr::new(192, 0, 2, 2)); 2];
+    bench.tables.member.is_shared = [true; 2];
+    bench.tables.host = Some(Box::new(HostTable { routes, ..HostTable::default() }));
+    bench.publish();
+
+    let packet = udp((host, 53), ALICE);
+    assert!(bench.download(std::slice::from_ref(&packet)).is_empty());
+    bench.receive(Side::Inside, &frame::ethernet_frame(INSIDE_MAC, INSIDE_MAC, &packet));
+    assert_eq!(bench.download(&[]), only(&packet));
+    assert_eq!(bench.drops(), [(NatBypassed, 1)].into());
+    assert!(!explain(&mut bench, FlowKey::parse(&packet).unwrap().reversed()).needs_nat_port);
+
+    bench.tables.tunnel.allows_nat_bypass = true;
+    bench.publish();
+    assert_eq!(bench.download(std::slice::from_ref(&packet)), only(&packet));
 }
 
 #[test]

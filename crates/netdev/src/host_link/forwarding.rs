@@ -5,6 +5,7 @@
 //! peers. A firewall's reload removes the first, and a network manager may remove the second. The
 //! rule also tells the next process which interfaces to restore.
 
+use super::netfilter::Closed;
 use super::networks::MachineNetworks;
 use super::routes::reconcile;
 use super::rules::Rule;
@@ -15,7 +16,7 @@ use crate::sys::words;
 use crate::{Network, Peers, cannot};
 use holdfast_packet::route::{MachineRoute, NextHop};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr};
 use std::{fs, io};
 
 /// The constants of `linux/if_link.h`, `linux/ip.h` and `linux/if_addr.h`.
@@ -33,11 +34,9 @@ pub(crate) struct Forwarding {
     own: Ipv4Addr,
     tun: u32,
     shared: u32,
-    /// The guarded interfaces, if this process has installed the nftables table.
-    table: Option<BTreeSet<String>>,
+    /// The content of the nftables table, if this process has installed it.
+    table: Option<Closed>,
     forwarded: ForwardedPorts,
-    /// The servers that the table closes. Docker would pass a peer's packet to the container's address.
-    private: BTreeSet<SocketAddrV4>,
     /// The addresses that this process has given to the TUN device.
     subnets: BTreeSet<Network>,
     /// Whether the destinations behind the machine's other VPNs are closed to peers.
@@ -54,7 +53,6 @@ impl Forwarding {
             shared,
             table: None,
             forwarded: ForwardedPorts::default(),
-            private: BTreeSet::new(),
             subnets: BTreeSet::new(),
             closes_vpns: false,
             routes: Vec::new(),
@@ -70,7 +68,7 @@ impl Forwarding {
             false => MachineNetworks::default(),
         };
         self.routes = routes;
-        let opened = self.open(&interfaces);
+        let opened = self.open(&interfaces, peers);
         if self.table.is_none() {
             let forwarded = self.routes.iter_mut().filter(|it| it.next_hop == NextHop::Kernel);
             forwarded.for_each(|it| it.next_hop = NextHop::Closed);
@@ -78,10 +76,10 @@ impl Forwarding {
         opened.and(self.join_subnets(peers))
     }
 
-    fn open(&mut self, interfaces: &BTreeSet<u32>) -> io::Result<()> {
+    fn open(&mut self, interfaces: &BTreeSet<u32>, peers: &Peers) -> io::Result<()> {
         let ruled = Rule::installed()?;
         let before: BTreeSet<_> =
-            guarded(&ruled).chain(self.table.iter().flatten()).cloned().collect();
+            guarded(&ruled).chain(self.table.iter().flat_map(|it| &it.guarded)).cloned().collect();
         if interfaces.is_empty() {
             before.iter().try_for_each(|name| restore(name))?;
             if self.table.is_some() || !before.is_empty() {
@@ -98,18 +96,17 @@ impl Forwarding {
             .take(GUARDED_MAX)
             .collect();
         before.difference(&wanted).try_for_each(|name| restore(name))?;
-        let private = self.forwarded.private_servers();
-        if self.table.as_ref() != Some(&wanted)
-            || self.private != *private
-            || !netfilter::is_installed(&wanted, private)
-        {
-            self.private.clone_from(private);
+        let closed = Closed {
+            guarded: wanted.clone(),
+            private: self.forwarded.private_servers().clone(),
+            hidden: peers.hidden.clone(),
+        };
+        if self.table.as_ref() != Some(&closed) || !netfilter::is_installed(&closed) {
             self.table = None;
-            netfilter::install(&wanted, private)
-                .map_err(cannot("add the nftables table `ip holdfast`"))?;
+            netfilter::install(&closed).map_err(cannot("add the nftables table `ip holdfast`"))?;
             // A source route would lead around the access rules.
             configure(self.tun, CONF_ACCEPT_SOURCE_ROUTE, false)?;
-            self.table = Some(wanted.clone());
+            self.table = Some(closed);
         }
         wanted
             .iter()
@@ -160,8 +157,10 @@ impl Forwarding {
 impl Drop for Forwarding {
     fn drop(&mut self) {
         // The table stays, so that the kernel keeps translating the open flows after a restart.
-        if self.table.as_ref().is_some_and(|all| all.iter().all(|name| restore(name).is_ok())) {
-            let _ = netfilter::install(&BTreeSet::new(), &self.private);
+        if let Some(closed) = self.table.take()
+            && closed.guarded.iter().all(|name| restore(name).is_ok())
+        {
+            let _ = netfilter::install(&Closed { guarded: BTreeSet::new(), ..closed });
         }
     }
 }

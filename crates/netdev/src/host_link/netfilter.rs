@@ -13,8 +13,17 @@
 //!     meta l4proto icmp accept
 //!     ip daddr PRIVATE th dport PRIVATE drop
 //!   }
+//!   chain hidden {
+//!     oifname != holdfast-host accept
+//!     ct direction reply accept
+//!     fib saddr type local accept
+//!     ip daddr HIDDEN drop
+//!   }
 //! }
 //! ```
+//!
+//! The chain `hidden` exists while peers are behind source NAT. It follows the kernel's source NAT,
+//! so that a masqueraded container counts as the machine.
 //!
 //! An accept does not override the machine's own firewall, which has other tables. Attributes are
 //! listed in the order of their numbers in `linux/netfilter/nf_tables.h`.
@@ -24,13 +33,20 @@ use crate::netlink::{DUMP, attribute, encode, exchange_with, message};
 use rustix::net::netlink::NETFILTER;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::ops::RangeInclusive;
 
 const TABLE: &[u8] = b"holdfast\0";
 const POSTROUTING: &[u8] = b"postrouting\0";
 const FORWARD: &[u8] = b"forward\0";
 /// The priority after that of the machine's own source NAT, which therefore wins.
 const NAT_PRIORITY: i32 = 110;
+const HIDDEN: &[u8] = b"hidden\0";
+const HIDDEN_PRIORITY: i32 = NAT_PRIORITY + 10;
+/// The limit on the hidden ranges, whose rules must fit one transaction.
+const HIDDEN_MAX: usize = 128;
+/// The number of rules before those of the hidden ranges.
+const HIDDEN_EXEMPTIONS: usize = 3;
 const FIXED_RULES: usize = 3;
 /// The number of rules before those of the private servers.
 const EXEMPTIONS: usize = 3;
@@ -43,6 +59,20 @@ const REGISTER: &[u8] = &libc::NFT_REG_1.to_be_bytes();
 const STATUS_DNAT: u32 = 0x20;
 const DIRECTION_REPLY: u8 = 1;
 const CONNTRACK_GET: u16 = 0x101;
+const FIB_ADDRESS_TYPE: u32 = 3;
+const FIB_OF_SOURCE: u32 = 1;
+const DESTINATION_AT: u32 = 16;
+
+/// The parts of the table that vary.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Closed {
+    /// The interfaces on which the kernel forwards only replies to peers.
+    pub(super) guarded: BTreeSet<String>,
+    /// The servers that are closed to peers. Docker would pass a peer's packet to the container's address.
+    pub(super) private: BTreeSet<SocketAddrV4>,
+    /// The addresses to which the kernel forwards only replies, in order.
+    pub(super) hidden: Vec<RangeInclusive<Ipv4Addr>>,
+}
 
 /// Encodes attributes with the types 1, 2 and so on, and leaves out the empty ones.
 fn fields(values: &[&[u8]]) -> Vec<u8> {
@@ -113,16 +143,50 @@ fn replace(requests: Vec<Vec<u8>>) -> io::Result<()> {
 
 /// Returns the expressions that compare a header's bytes from `offset` on with `value`.
 fn has(header: i32, offset: u32, value: &[u8]) -> Vec<u8> {
-    let len = (value.len() as u32).to_be_bytes();
-    let load =
-        expression("payload", &[REGISTER, &header.to_be_bytes(), &offset.to_be_bytes(), &len]);
-    [load, compare(libc::NFT_CMP_EQ, value)].concat()
+    [load_bytes(header, offset, value.len()), compare(libc::NFT_CMP_EQ, value)].concat()
 }
 
-pub(super) fn install(
-    guarded: &BTreeSet<String>,
-    private: &BTreeSet<SocketAddrV4>,
-) -> io::Result<()> {
+fn load_bytes(header: i32, offset: u32, len: usize) -> Vec<u8> {
+    let len = (len as u32).to_be_bytes();
+    expression("payload", &[REGISTER, &header.to_be_bytes(), &offset.to_be_bytes(), &len])
+}
+
+fn is_reply() -> Vec<u8> {
+    [load("ct", libc::NFT_CT_DIRECTION), compare(libc::NFT_CMP_EQ, &[DIRECTION_REPLY])].concat()
+}
+
+/// Returns the chain that closes `ranges` to all but the machine and the replies to peers.
+fn hidden_chain(ranges: &[RangeInclusive<Ipv4Addr>]) -> Vec<Vec<u8>> {
+    let Some(highest) = ranges.last().map(RangeInclusive::end) else { return Vec::new() };
+    let source_type = expression(
+        "fib",
+        &[REGISTER, &FIB_ADDRESS_TYPE.to_be_bytes(), &FIB_OF_SOURCE.to_be_bytes()],
+    );
+    let exemptions: [_; HIDDEN_EXEMPTIONS] = [
+        interface(libc::NFT_META_OIFNAME, libc::NFT_CMP_NEQ, HOST_INTERFACE),
+        is_reply(),
+        [source_type, compare(libc::NFT_CMP_EQ, &u32::from(libc::RTN_LOCAL).to_ne_bytes())]
+            .concat(),
+    ];
+
+    let mut requests =
+        vec![chain(HIDDEN, b"filter\0", libc::NF_INET_POST_ROUTING, HIDDEN_PRIORITY)];
+    requests.extend(exemptions.map(|it| rule(HIDDEN, &[it, verdict(libc::NF_ACCEPT)])));
+    for (number, range) in (1..=HIDDEN_MAX).zip(ranges) {
+        // The last rule that fits also covers the remaining ranges, so that none of them is open.
+        let end = if number == HIDDEN_MAX { highest } else { range.end() };
+        let expressions = [
+            load_bytes(libc::NFT_PAYLOAD_NETWORK_HEADER, DESTINATION_AT, size_of::<Ipv4Addr>()),
+            compare(libc::NFT_CMP_GTE, &range.start().octets()),
+            compare(libc::NFT_CMP_LTE, &end.octets()),
+            verdict(libc::NF_DROP),
+        ];
+        requests.push(rule(HIDDEN, &expressions));
+    }
+    requests
+}
+
+pub(super) fn install(Closed { guarded, private, hidden }: &Closed) -> io::Result<()> {
     if private.len() > PRIVATE_MAX {
         return Err(io::Error::other(format!(
             "more than {PRIVATE_MAX} ports are published on loopback addresses"
@@ -137,13 +201,10 @@ pub(super) fn install(
     };
     // A container's published port keeps seeing the peer's address.
     let is_direct = has_dnat(libc::NFT_CMP_EQ);
-    let is_reply =
-        [load("ct", libc::NFT_CT_DIRECTION), compare(libc::NFT_CMP_EQ, &[DIRECTION_REPLY])]
-            .concat();
     let fixed: [_; FIXED_RULES] = [
         rule(POSTROUTING, &[from(HOST_INTERFACE), is_direct, expression("masq", &[])]),
         rule(FORWARD, &[from(HOST_INTERFACE), to_peer(), verdict(libc::NF_DROP)]),
-        rule(FORWARD, &[to_peer(), is_reply, verdict(libc::NF_ACCEPT)]),
+        rule(FORWARD, &[to_peer(), is_reply(), verdict(libc::NF_ACCEPT)]),
     ];
     let mut requests = vec![
         new_table(),
@@ -168,10 +229,11 @@ pub(super) fn install(
     ];
     requests.extend(exemptions.map(|it| rule(FORWARD, &[it, verdict(libc::NF_ACCEPT)])));
     requests.extend(private.iter().map(|it| {
-        let address = has(libc::NFT_PAYLOAD_NETWORK_HEADER, 16, &it.ip().octets());
+        let address = has(libc::NFT_PAYLOAD_NETWORK_HEADER, DESTINATION_AT, &it.ip().octets());
         let port = has(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 2, &it.port().to_be_bytes());
         rule(FORWARD, &[address, port, verdict(libc::NF_DROP)])
     }));
+    requests.extend(hidden_chain(hidden));
     replace(requests)
 }
 
@@ -185,8 +247,12 @@ pub(super) fn rule_count() -> usize {
     exchange_with(Some(NETFILTER), &request).map_or(0, |rules| rules.len())
 }
 
-pub(super) fn is_installed(guarded: &BTreeSet<String>, private: &BTreeSet<SocketAddrV4>) -> bool {
-    rule_count() == FIXED_RULES + guarded.len() + EXEMPTIONS + private.len()
+pub(super) fn is_installed(Closed { guarded, private, hidden }: &Closed) -> bool {
+    let of_hidden = match hidden.len() {
+        0 => 0,
+        count => HIDDEN_EXEMPTIONS + count.min(HIDDEN_MAX),
+    };
+    rule_count() == FIXED_RULES + guarded.len() + EXEMPTIONS + private.len() + of_hidden
 }
 
 /// Returns the sources of the flows that the kernel masquerades.

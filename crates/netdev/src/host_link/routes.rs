@@ -21,7 +21,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -62,6 +62,9 @@ pub struct Peers {
     pub reach_networks: bool,
     /// The pools that lease a whole prefix apart from its first and last address.
     pub pools: BTreeSet<Network>,
+    /// The addresses of the peers behind source NAT, in order. The machine's other networks can only
+    /// reply to them.
+    pub hidden: Vec<RangeInclusive<Ipv4Addr>>,
 }
 
 impl Peers {

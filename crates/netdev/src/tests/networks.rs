@@ -93,6 +93,33 @@ fn forwarding_that_the_operator_turns_on_later_works_and_stays() {
 }
 
 #[test]
+fn router_forwards_only_replies_and_masqueraded_flows_to_a_peer_behind_source_nat() {
+    let mut machine = TwoNics::new();
+    sh("echo 1 > /proc/sys/net/ipv4/ip_forward");
+    let hide = |machine: &mut TwoNics, hidden| {
+        machine.site.set_peers(Peers { reach_networks: true, hidden, ..claims().peers });
+    };
+    let others: Vec<_> = (0..=255).map(|it| Ipv4Addr::new(9, 0, it, 1)).map(|it| it..=it).collect();
+    hide(&mut machine, others.clone());
+    assert!(machine.reply(PEER, 4_001), "this peer has no source NAT");
+
+    for (port, mut hidden) in (5_000..).zip([Vec::new(), others]) {
+        hidden.push(PEER..=PEER);
+        hide(&mut machine, hidden);
+        assert!(!machine.reply(PEER, 4_001) && !machine.reply(PEER, 4_002));
+        assert_eq!(machine.request(port), Some(SECOND));
+        assert!(machine.reply(SECOND, port));
+        machine.site.visit(PEER);
+    }
+
+    let socket = std::net::UdpSocket::bind((SECOND, 0)).unwrap();
+    socket.send_to(b"own", (PEER, 9)).unwrap();
+    assert!(machine.site.received().iter().any(|it| it.ends_with(b"own")));
+    sh("nft 'table ip nat { chain o { type nat hook postrouting priority 100; masquerade; }; }'");
+    assert!(machine.reply(PEER, 4_003));
+}
+
+#[test]
 fn forwarding_ends_with_the_option_with_the_daemon_and_on_request() {
     let expect_untouched = || {
         assert_eq!(sh("cat /proc/sys/net/ipv4/conf/eth1/forwarding"), "0\n");

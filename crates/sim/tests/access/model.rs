@@ -368,7 +368,8 @@ impl<'a> Model<'a> {
         let knows_own_address = match self.machine_route(sender) {
             _ if !self.is_routed(sender) || is_from_hub => true,
             _ if connection.forward_to_peers && self.is_behind_a_tunnel(sender) => true,
-            Some(Leads::OtherInterface) => true,
+            // The probes come from the inside network, and not through the machine's kernel.
+            Some(Leads::OtherInterface) => !is_closed,
             Some(Leads::Nowhere) => false,
             None if self.is_in_disabled_site(sender)
                 || self.is_kept_from_router(tunnels, sender) =>

@@ -41,6 +41,7 @@ pub(super) fn networks_of(connections: &[Connection]) -> ConnectionNetworks {
         networks.remote.extend(connection.remote_ranges().map(|(range, _)| (index, range)));
         networks.pools.extend(connection.pool.iter().flat_map(|it| it.ranges.iter().copied()));
         networks.learning.extend(connection.bgp().map(|_| index));
+        networks.translated.extend(connection.source_nat.is_on().then_some(index));
         if !connection.transport {
             networks.local.extend(connection.inside_ts().iter().map(|it| (index, it.addresses)));
         }
