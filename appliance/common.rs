@@ -32,6 +32,7 @@ pub mod preflight;
 pub mod programs;
 pub(crate) mod replica;
 pub(crate) mod sample;
+pub(crate) mod saved_crls;
 pub(crate) mod sd_notify;
 pub mod service_commands;
 pub(crate) mod session_record;

@@ -17,6 +17,7 @@ use crate::common::durable;
 use crate::common::joining::machine::{directory, names_beside};
 use crate::common::pki::gateway_ca;
 use crate::common::placement::placement;
+use crate::common::saved_crls::{self, EncodedCrl};
 use crate::config::edit::Editor;
 use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
 use crate::config::shared::{self, Document};
@@ -60,6 +61,10 @@ pub struct Backup {
     pub(super) resolvers: Vec<Ipv4Addr>,
     /// The files beside the configuration, by their relative paths.
     pub(super) files: BTreeMap<String, SavedFile>,
+    /// The CRL distribution points that the cluster has learned. They are not among the `files`,
+    /// because earlier releases refuse a file that they do not know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) crls: Vec<EncodedCrl>,
     /// The revision that the file names, if it is the output of `holdfast config show`.
     #[serde(skip)]
     pub(super) shown_revision: Option<u64>,
@@ -256,6 +261,8 @@ impl Backup {
     pub(super) fn to_toml(&self) -> Zeroizing<String> {
         let mut comments = Vec::from_iter(self.origin.iter().map(Origin::to_string));
         comments.extend(self.files.keys().map(|it| format!("saved file, not shown here: {it}")));
+        comments
+            .extend(self.crls.iter().map(|it| format!("saved CRL, not shown here: {}", it.name)));
         if self.is_complete() {
             comments.push("local sections of the member that wrote the backup:".to_owned());
             comments.extend(self.local.to_string().lines().map(|it| format!("  {it}")));
@@ -295,6 +302,12 @@ impl Backup {
                 .create(path.parent().unwrap_or(directory))?;
             let mode = if file.is_executable { 0o700 } else { 0o600 };
             durable::replace(&path, &directory.join(".new"), &file.content()?, mode)?;
+        }
+
+        if !self.crls.is_empty() {
+            let (path, content) =
+                (directory.join(saved_crls::FILE), serde_json::to_vec(&self.crls)?);
+            durable::replace(&path, &directory.join(".new"), &content, 0o600)?;
         }
         Ok(())
     }

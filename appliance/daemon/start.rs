@@ -6,6 +6,7 @@ use crate::common::log::{self, Control};
 use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
+use crate::common::saved_crls;
 use crate::common::socket_access::create_private_dir;
 use crate::common::store::{Store, StoreError, vote_promise};
 use crate::common::{clock, stats};
@@ -224,6 +225,16 @@ impl StartupConfig {
     }
 }
 
+/// Reads the CRLs that a restore has left. A gateway starts without them, as it does without its CRL
+/// server.
+fn restored_crls(config: &Path) -> Vec<holdfast_member::SavedCrl> {
+    saved_crls::load(config).unwrap_or_else(|error| {
+        let file = saved_crls::FILE;
+        log::warn!(%error, "cannot read {file}; revoked certificates can log in until their CRLs are downloaded");
+        Vec::new()
+    })
+}
+
 fn assemble(
     shared: StartupConfig,
     store: Store,
@@ -281,6 +292,7 @@ fn assemble(
             .map_err(io("cannot start the thread for inbound sequence numbers"))?;
     if let Some(traffic) = &config.traffic {
         member.set_cas(Arc::clone(&traffic.cas));
+        member.restore_crls(|| restored_crls(&shared.path));
     }
     let crls = crate::daemon::auth::crls::CrlThreads::start(event_loop.wake())
         .map_err(io("cannot start the threads for CRLs"))?;

@@ -61,6 +61,21 @@ fn backup_holds_the_gateways_ca_and_the_hooks_but_no_key_of_the_cluster() {
 }
 
 #[test]
+fn restore_gives_the_daemon_the_saved_crls_and_a_backup_without_them_still_opens() {
+    let crl = holdfast_member::SavedCrl { name: "point:00".into(), bytes: vec![0, 255], unix_s: 7 };
+    for crls in [Vec::new(), vec![crl]] {
+        let backup =
+            Backup { crls: crls.iter().cloned().map(Into::into).collect(), ..Backup::default() };
+        let read = Backup::decode(&backup.encode(None).unwrap(), None).unwrap();
+        assert!(read.files.is_empty(), "release 0.3.0 would refuse the backup");
+
+        let etc = tempfile::tempdir().unwrap();
+        read.write_files(etc.path()).unwrap();
+        assert_eq!(saved_crls::load(&etc.path().join("holdfast.toml")).unwrap(), crls);
+    }
+}
+
+#[test]
 fn restored_file_has_the_new_machines_network_and_no_more_access_than_the_backup() {
     let old = document(
         "cluster.timing = 'relaxed'\noutside.device = 'eth0'\nlog.level = 'warn'\n\

@@ -1,7 +1,7 @@
 //! `holdfast backup`: writes the file from which a gateway can be rebuilt, or prints one.
 
 use super::credential::ca_key;
-use super::{CONFIG_DEFAULT, init};
+use super::{CONFIG_DEFAULT, crl, init};
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::backup::{Backup, Origin, passphrase};
 use crate::cli::lists::Screen;
@@ -155,6 +155,13 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments, screen: &mut Scree
             "warning: a gateway from this backup cannot renew its certificate: {}; {}",
             fault.message, fault.next_action
         ));
+    }
+    match crl::saved_points(socket) {
+        Ok(points) => backup.crls = points.into_iter().map(Into::into).collect(),
+        Err(fault) => notes.push(format!(
+            "warning: this backup lacks the CRLs from distribution points: {}; {}",
+            fault.message, fault.next_action
+        )),
     }
     backup.add_files(config)?;
     let content = backup.encode(passphrase.as_deref().map(String::as_str));

@@ -6,8 +6,10 @@ use crate::cli::request::{call, status, unexpected_response};
 use crate::common::programs::examples;
 use clap::Subcommand;
 use holdfast_api::{
-    Crl, CrlListRequest, FailureCode, RefreshCrls, RequestKind, ResponseKind, Role, Status,
+    Crl, CrlListRequest, CrlPart, FailureCode, RefreshCrls, RequestKind, ResponseKind, Role, Status,
 };
+use holdfast_cluster::limits::{CRL_PART_BYTES, CRLS_BYTES_MAX, CRLS_MAX};
+use holdfast_member::SavedCrl;
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -18,6 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// finished. This covers three times the time limit of a download, because a base CRL and its delta
 /// CRL can take five requests.
 const POLLS_PER_URL: usize = 900;
+/// The maximum number of requests for a backup's CRLs: three readings of the most that a cluster stores.
+const PART_REQUESTS_MAX: usize = 3 * (CRLS_MAX + CRLS_BYTES_MAX / CRL_PART_BYTES);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CrlCommand {
@@ -80,10 +84,51 @@ fn owner_epoch(status: &Status) -> Option<u64> {
 }
 
 fn owners_crls(socket: &Path) -> Result<Vec<Crl>, Fault> {
-    match call(socket, RequestKind::CrlList(CrlListRequest {}))? {
+    match call(socket, RequestKind::CrlList(CrlListRequest::default()))? {
         ResponseKind::CrlList(list) => Ok(list.crls),
         _ => Err(unexpected_response()),
     }
+}
+
+/// Reads the distribution points and their CRLs from this member, for a backup.
+pub(super) fn saved_points(socket: &Path) -> Result<Vec<SavedCrl>, Fault> {
+    join_parts(|index| {
+        match call(socket, RequestKind::CrlList(CrlListRequest { part: Some(index) }))? {
+            ResponseKind::CrlList(list) => Ok(list.part),
+            _ => Err(unexpected_response()),
+        }
+    })
+}
+
+/// Joins the parts that `read` returns by their index, and starts again if the CRLs change.
+fn join_parts(
+    mut read: impl FnMut(u32) -> Result<Option<CrlPart>, Fault>,
+) -> Result<Vec<SavedCrl>, Fault> {
+    let mut parts: Vec<CrlPart> = Vec::new();
+    for _ in 0..PART_REQUESTS_MAX {
+        let next = read(parts.len() as u32)?;
+        // The end carries no version, so the first part is read once more.
+        let version = match &next {
+            Some(part) => Some(part.version),
+            None => read(0)?.map(|it| it.version),
+        };
+        if parts.first().is_some_and(|it| Some(it.version) != version) {
+            parts.clear();
+        } else if let Some(part) = next {
+            parts.push(part);
+        } else {
+            let join = |parts: &[CrlPart]| {
+                let CrlPart { name, unix_s, .. } = parts.first()?;
+                let bytes = parts.iter().flat_map(|it| &it.bytes).copied().collect();
+                Some(SavedCrl { name: name.clone(), bytes, unix_s: *unix_s })
+            };
+            return Ok(parts
+                .chunk_by(|one, other| one.name == other.name)
+                .filter_map(join)
+                .collect());
+        }
+    }
+    Err(Fault::of(FailureCode::InProgress, "the CRLs keep changing", "try again"))
 }
 
 fn render(crls: &[Crl], width: Width) -> String {
@@ -119,4 +164,30 @@ fn render(crls: &[Crl], width: Width) -> String {
         text.push_str(&format!("\nThe CRL from {url} may be outdated: {reason}."));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crl_parts_are_joined_from_one_version_whenever_the_crls_change() {
+        let old = [("a", "1"), ("a", "2"), ("b", "3"), ("b", "4")];
+        let new = [("a", "5"), ("b", "6"), ("b", "7")];
+        for changes_at in 0..=old.len() {
+            let mut requests = 0..;
+            let joined = join_parts(|index| {
+                let is_old = requests.next().is_some_and(|it| it < changes_at);
+                let part = if is_old { &old[..] } else { &new }.get(index as usize);
+                Ok(part.map(|&(name, bytes)| CrlPart {
+                    name: name.into(),
+                    bytes: bytes.into(),
+                    unix_s: 0,
+                    version: is_old.into(),
+                }))
+            });
+            let bytes: Vec<_> = joined.ok().unwrap().into_iter().map(|it| it.bytes).collect();
+            assert_eq!(bytes, [&b"5"[..], b"67"]);
+        }
+    }
 }

@@ -3,7 +3,8 @@
 
 use super::{Access, Authority, Server, accepts, not_understood, only_for_readers, refuse_shards};
 use holdfast_api::{
-    Failure, FailureCode, ForwardedRequest, Handover, Request, RequestKind, ResponseKind,
+    CrlListRequest, Failure, FailureCode, ForwardedRequest, Handover, Request, RequestKind,
+    ResponseKind,
 };
 use holdfast_cluster::{State, level};
 use holdfast_packet::Nanos;
@@ -28,7 +29,7 @@ pub(super) const fn is_forwarded(request: &RequestKind) -> bool {
             | RequestKind::PeerList(_)
             | RequestKind::Refusals(_)
             | RequestKind::FlowList(_)
-            | RequestKind::CrlList(_)
+            | RequestKind::CrlList(CrlListRequest { part: None })
             | RequestKind::Explain(_)
             | RequestKind::StartConnection(_)
             | RequestKind::ChangeSas(_)

@@ -8,12 +8,15 @@
 //! Only the lists and the distribution [`points`] are replicated. The schedule and the last error
 //! belong to the owner, so a new owner starts by downloading every URL.
 
+mod backup;
 mod deltas;
 mod job;
 mod points;
 mod report;
 mod schedule;
 
+pub use backup::SavedCrl;
+pub(crate) use backup::saved_part;
 pub use job::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError};
 
 use crate::context::Context;
@@ -25,7 +28,7 @@ use deltas::configured_url;
 use holdfast_cluster::{Command, CrlCommand, StoredCrl};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
-use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedLists};
+use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedList, ParsedLists};
 use points::{Points, has_room, is_point};
 use schedule::Schedule;
 use std::collections::BTreeMap;
@@ -65,6 +68,8 @@ pub(crate) struct CrlKeeper {
     /// distribution point, or the name of the delta CRL that the CRL from either announces.
     urls: BTreeMap<String, Schedule>,
     points: Points,
+    /// The distribution points from a backup that the log does not have yet.
+    restored: BTreeMap<String, ParsedList>,
     /// The configured URLs whose CRLs announce a delta CRL without an HTTP or HTTPS URL.
     skipped_deltas: std::collections::BTreeSet<String>,
     parsed: Arc<ParsedLists>,
@@ -131,8 +136,11 @@ impl CrlKeeper {
     fn install(&mut self, cx: &mut Context) {
         self.plan_points();
         self.plan_deltas();
+        self.retire_restored(cx);
         let names = self.parsed.lists.keys();
-        let crls: Vec<_> = names.filter_map(|it| self.in_use(it).or(self.orphan(it))).collect();
+        let stored = names.filter_map(|it| self.in_use(it).or(self.orphan(it)));
+        let restored = self.restored.values().filter_map(|it| it.crl.as_ref());
+        let crls: Vec<_> = stored.chain(restored).collect();
         for old in self.stores.iter().filter_map(|store| store.use_downloads(&crls)) {
             cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
         }

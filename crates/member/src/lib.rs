@@ -166,7 +166,7 @@ pub use config::{
     ServiceConfig, ServicePolicy, SharedConfig, SourceNat, SuccessionPolicy, Takeback,
     TargetConfig, Traffic,
 };
-pub use crls::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError};
+pub use crls::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError, SavedCrl};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;

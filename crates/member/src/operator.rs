@@ -25,6 +25,7 @@ mod testing;
 mod tokens;
 
 use crate::context::{Context, Outputs};
+use crate::crls::saved_part;
 use crate::ike::refused_peers::RefusedPeerReply;
 use crate::initiating::InitiatorStatus;
 use crate::io::Output;
@@ -34,7 +35,9 @@ use crate::settings::request::SettingsRequest;
 use changes::Change;
 use explain::PendingExplanation;
 use flow_list::FlowPage;
-use holdfast_api::{Done, Failure, FailureCode, RequestKind, ResponseKind, StoreList};
+use holdfast_api::{
+    CrlList, CrlListRequest, Done, Failure, FailureCode, RequestKind, ResponseKind, StoreList,
+};
 use holdfast_cluster::{Command, InvitationCommand, MemberCommand, MemberId, RevocationCommand};
 use holdfast_packet::Nanos;
 use sa_change::SaChangeRequest;
@@ -151,10 +154,14 @@ impl Member {
             }
             RequestKind::TargetList(_) => OperatorReply::TargetList(self.target_replies(now)),
             RequestKind::RefreshCrls(_) => OperatorReply::Done(self.crls.refresh(cx, now)?),
+            RequestKind::CrlList(CrlListRequest { part: Some(index) }) => {
+                let part = saved_part(cx.replica.state().crls(), index);
+                OperatorReply::Response(ResponseKind::CrlList(CrlList { crls: Vec::new(), part }))
+            }
             RequestKind::CrlList(_) => {
                 cx.require_owner()?;
                 let crls = self.crls.replies(cx, now, self.ike.unix_s(now));
-                OperatorReply::Response(ResponseKind::CrlList(holdfast_api::CrlList { crls }))
+                OperatorReply::Response(ResponseKind::CrlList(CrlList { crls, part: None }))
             }
             RequestKind::ServiceList(request) => OperatorReply::Response(
                 ResponseKind::ServiceList(self.list_services(now, &request)),

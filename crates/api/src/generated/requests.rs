@@ -323,6 +323,9 @@ pub struct ForwardedRequest {
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrlListRequest {
+    /// Asks this member for `CrlList.part` with this index, from 0, instead of the owner's list.
+    #[prost(uint32, optional, tag = "1")]
+    pub part: ::core::option::Option<u32>,
 }
 /// The certificate revocation lists (CRLs) that the owner downloads.
 #[derive(Eq)]
@@ -332,6 +335,27 @@ pub struct CrlList {
     /// The CRLs, with the result of each one's last download.
     #[prost(message, repeated, tag = "1")]
     pub crls: ::prost::alloc::vec::Vec<Crl>,
+    /// The requested part; absent after the last one.
+    #[prost(message, optional, tag = "2")]
+    pub part: ::core::option::Option<CrlPart>,
+}
+/// A part of what the cluster stores for the CRL distribution points, for a backup.
+#[derive(Eq)]
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CrlPart {
+    /// The name under which the point is stored. Its parts follow each other.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The next bytes of the point's CA certificates and CRL.
+    #[prost(bytes = "vec", tag = "2")]
+    pub bytes: ::prost::alloc::vec::Vec<u8>,
+    /// The time of the download, in seconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub unix_s: u64,
+    /// A number that differs between two parts if the stored CRLs have changed in between.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
 }
 /// A command to drain a target (backend server), so that it gets no new flows, or to return it to
 /// service.

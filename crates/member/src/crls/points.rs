@@ -85,7 +85,7 @@ pub(super) fn has_room(crls: &Crls, name: &str, bytes: usize) -> bool {
 }
 
 impl CrlKeeper {
-    fn source_of(&self, point: &Arc<CrlPoint>) -> Option<(String, CrlSource)> {
+    pub(super) fn source_of(&self, point: &Arc<CrlPoint>) -> Option<(String, CrlSource)> {
         let source = self.stores.iter().find_map(|store| store.source_of_point(point))?;
         Some((point.name().to_owned(), source))
     }
@@ -133,8 +133,8 @@ impl CrlKeeper {
         }
     }
 
-    /// Starts to replicate the CRL that was downloaded from a point, or else a new point. The
-    /// transfer must be idle.
+    /// Starts to replicate the CRL that was downloaded from a point, or else a restored or a new
+    /// point. The transfer must be idle.
     pub(super) fn store_point(&mut self, cx: &mut Context, now: Nanos) {
         if let Some(PointDownload { name, replaces, outcome: Some(outcome) }) =
             self.points.download.take_if(|it| it.outcome.is_some())
@@ -150,6 +150,10 @@ impl CrlKeeper {
             return;
         }
         let crls = cx.replica.state().crls();
+        if let Some((url, list)) = self.next_restored(crls) {
+            self.transfer = Transfer::Storing { url, list, result: None, next: 0 };
+            return;
+        }
         let mut new = self.points.new.values().filter_map(|it| it.point.as_ref());
         let fits = |it: &&Arc<CrlPoint>| {
             has_room(crls, it.name(), it.certificates().map(<[u8]>::len).sum())

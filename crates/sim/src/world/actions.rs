@@ -173,6 +173,11 @@ impl World {
         true
     }
 
+    /// Gives a member that has just started the CRL distribution points from a backup.
+    pub fn restore_crls(&mut self, id: MemberId, saved: &[holdfast_member::SavedCrl]) {
+        self.nodes.get_mut(&id).into_iter().for_each(|node| node.restore_crls(saved));
+    }
+
     /// Returns a backup copy of a member's disk.
     #[must_use]
     pub fn copy_disk(&self, id: MemberId) -> Disk {

@@ -375,6 +375,10 @@ impl Node {
         self.boots
     }
 
+    pub(crate) fn restore_crls(&mut self, saved: &[holdfast_member::SavedCrl]) {
+        self.member.restore_crls(|| saved.to_vec());
+    }
+
     /// Returns the cluster member that runs on this simulated machine.
     #[must_use]
     pub fn member(&self) -> &Member {

@@ -5,7 +5,8 @@ use super::deltas::{
     signed_until,
 };
 use super::*;
-use holdfast_member::FetchError;
+use holdfast_api::{CrlListRequest, ResponseKind};
+use holdfast_member::{FetchError, SavedCrl};
 use holdfast_pki::CRL_POINTS_MAX;
 
 const UNAVAILABLE: &str = "crl_point_unavailable";
@@ -119,6 +120,42 @@ fn delta_crl_of_a_distribution_point_revokes_and_leaves_with_the_point_when_it_i
     assert!(can_log_in(&mut world));
     assert_eq!(publish(&mut world, &[]), [""; 0]);
     assert_eq!(owner_state(&world).crls().lists().len(), 0);
+}
+
+/// Reads a member's points as `holdfast backup` does. Each of these CRLs has one part.
+fn back_up(world: &mut World, member: MemberId) -> Vec<SavedCrl> {
+    let read = |index| {
+        let request = RequestKind::CrlList(CrlListRequest { part: Some(index) });
+        match ask(world, member, OperatorRequest::Api(request)) {
+            OperatorReply::Response(ResponseKind::CrlList(list)) => list.part,
+            other => panic!("{other:?}"),
+        }
+    };
+    let parts = (0..).map_while(read);
+    parts.map(|it| SavedCrl { name: it.name, bytes: it.bytes, unix_s: it.unix_s }).collect()
+}
+
+#[test]
+fn crls_from_a_standbys_backup_revoke_in_a_new_cluster_without_the_server() {
+    let mut old = connected(use_points, &[URL]);
+    publish(&mut old, &[(URL, &base(1, 9, &[DELTA_URL])), (DELTA_URL, &delta(1, 2, PEER))]);
+    let standby = MEMBERS.into_iter().find(|it| *it != owner(&old)).unwrap();
+    let saved = back_up(&mut old, standby);
+    assert_eq!(saved.len(), 2);
+
+    let mut world = with_urls(use_points);
+    issue(&mut world, &[URL]);
+    MEMBERS.into_iter().for_each(|id| world.restore_crls(id, &saved));
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).unwrap();
+    assert!(!can_log_in(&mut world));
+    publish(&mut world, &[]);
+    assert_eq!(back_up(&mut world, standby), saved);
+
+    restart_all(&mut world);
+    publish(&mut world, &[]);
+    assert!(!can_log_in(&mut world));
+    refresh_from(&mut world, &[(URL, &base(3, 9, &[]))]);
+    assert!(can_log_in(&mut world), "the restored CRLs have outlasted a newer one");
 }
 
 #[test]
