@@ -97,22 +97,6 @@ fn every_link_works_in_the_installed_manual() {
     assert_links_work(installed_manual().path());
 }
 
-/// The pages of all releases. Their messages and generated files still refer to these names.
-const RELEASED_PAGES: &str = "access ansible appliance architecture audit authentication clients \
-    commands configure demo develop drop-reasons events failover faq formats glossary guarantees \
-    health import install internals limits metrics monitor networks operate options peers \
-    performance promises releases requirements scaling security services shards start takeover \
-    targets troubleshoot upgrade";
-
-#[test]
-fn every_page_of_an_earlier_release_exists_in_the_installed_manual() {
-    let installed = installed_manual();
-    for name in RELEASED_PAGES.split_whitespace() {
-        let page = installed.path().join(format!("docs/{name}.md"));
-        assert!(page.exists(), "add {name}.md to MOVED_PAGES in scripts/lib/package.sh");
-    }
-}
-
 #[test]
 fn the_manuals_index_links_to_every_page() {
     let docs = root().join("docs");

@@ -105,7 +105,7 @@ pub(super) struct Fault {
     pub(super) message: String,
     /// The suggested fix that is printed below the error message. It may be empty.
     pub(super) next_action: String,
-    /// The code and the advice on retries. A daemon of an earlier release sends no code.
+    /// The code and the advice on retries.
     pub(super) cause: Box<Failure>,
 }
 
@@ -140,22 +140,19 @@ impl Fault {
         Self::of(FailureCode::InvalidRequest, message, next_action)
     }
 
-    /// Returns whether the daemon has refused a valid query because its release does not know it.
-    pub(super) fn is_unknown_request(&self) -> bool {
-        self.exit == Exit::Usage && self.cause.code != FailureCode::NotFound.name()
-    }
-
     /// Formats a CLI command's error as JSON, for `--json`.
     pub(super) fn json(&self) -> String {
         let (message, next_action) = (&self.message, &self.next_action);
         let mut error = serde_json::json!({
-            "error": { "kind": self.exit.name(), "message": message, "next_action": next_action }
+            "error": {
+                "kind": self.exit.name(),
+                "message": message,
+                "next_action": next_action,
+                "code": self.cause.code,
+                "retryable": self.cause.retryable,
+                "outcome_unknown": self.cause.outcome_unknown,
+            }
         });
-        if !self.cause.code.is_empty() {
-            error["error"]["code"] = self.cause.code.as_str().into();
-            error["error"]["retryable"] = self.cause.retryable.into();
-            error["error"]["outcome_unknown"] = self.cause.outcome_unknown.into();
-        }
         if let Some(plan) = &self.cause.plan {
             error["error"]["plan"] = serde_json::json!(plan);
         }

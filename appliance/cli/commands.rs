@@ -103,7 +103,7 @@ pub struct Arguments {
     #[arg(long, global = true, help_heading = "Global options", value_name = "PATH", default_value = SOCKET_DEFAULT)]
     socket: PathBuf,
     /// Use only this shard (experimental). By default, a command covers all shards.
-    #[arg(long, global = true, help_heading = "Global options", value_name = "N")]
+    #[arg(long, global = true, hide = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(SHARDS_MAX)))]
     shard: Option<u8>,
     /// Print JSON instead of text.
@@ -229,8 +229,8 @@ enum Command {
     /// Move the common address and all tunnels to another member.
     ///
     /// A switchover is a planned change of owner, for example before maintenance. Tunnels stay up.
-    /// Without --to, run it on the current owner. The earlier name of this command, `handover`, also
-    /// works. In a cluster with shards, the command moves every shard that this member owns.
+    /// Without --to, run it on the current owner.
+    // The `cluster upgrade` of release 0.3.0 runs this command under its alias.
     #[command(name = "switchover", alias = "handover")]
     #[command(after_help = examples!["holdfast switchover", "holdfast switchover --to 2"])]
     Handover(switchover::HandoverArguments),
@@ -262,7 +262,6 @@ enum Command {
     ///
     /// Each hook gets the event as one line of JSON on its standard input. The command runs until
     /// it is interrupted. The systemd unit holdfast-hooks runs this command.
-    /// It serves one daemon: that of shard 0, unless you give --shard.
     #[command(after_help = examples!["holdfast hooks --dir /etc/holdfast/hooks.d --limit-s 60"])]
     Hooks(hooks::HooksArguments),
     /// Run the crash monitor, which speeds up failover after a crash.
@@ -270,7 +269,6 @@ enum Command {
     /// The guardian watches the daemon on this machine. If the daemon dies, the guardian notifies
     /// the other members, so that they need not wait for the ownership lease to expire. The command
     /// runs until it is interrupted. The systemd unit holdfast-guardian runs this command.
-    /// It serves one daemon: that of shard 0, unless you give --shard.
     #[command(after_help = examples!["holdfast guardian --without-clone-detection silent"])]
     Guardian(GuardianArguments),
     /// Show how many packets were dropped, by reason.

@@ -25,12 +25,8 @@ use std::time::Duration;
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
 /// The aliases for list columns: names as the tables print them, each with its field name in JSON.
-const COLUMN_ALIASES: [(&str, &str); 4] = [
-    ("bytes_in", "octets_in"),
-    ("bytes_out", "octets_out"),
-    ("flows", "open_flows"),
-    ("path", "way"),
-];
+const COLUMN_ALIASES: [(&str, &str); 3] =
+    [("bytes_in", "octets_in"), ("bytes_out", "octets_out"), ("flows", "open_flows")];
 
 /// The options that filter, sort, limit and refresh a list.
 #[derive(Debug, Clone, Default, Args)]
@@ -141,7 +137,7 @@ impl ListOptions {
         let known = list.flows_total.filter(|_| self.is_plain());
         let (fitting, mut picked) = self.choose(&mut list.flows, "flow");
         let total = known.unwrap_or(0).max(fitting as u64);
-        // A daemon of an earlier release does not report the total number of flows.
+        // The total is unknown if the list has ended before the last worker.
         if known.is_some() || !self.is_plain() {
             list.flows_total = Some(total);
         } else if list.truncated && list.silent_workers.is_empty() {

@@ -233,16 +233,12 @@ pub(super) fn fetch_any(socket: &Path, with_keys: bool) -> Result<Settings, Faul
     }
 }
 
-/// Fetches the configuration settings with these names from the daemon (see [`FindSettings`]). If
-/// the daemon is too old to support that request, all settings are fetched instead.
+/// Fetches the configuration settings with these names from the daemon (see [`FindSettings`]).
 pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     let request = RequestKind::FindSettings(FindSettings { names: names.to_vec(), revision: None });
-    match DaemonClient::connect(socket)?.ask(request) {
-        Ok(ResponseKind::Settings(settings)) => readable(*settings),
-        Ok(_) => Err(unexpected_response()),
-        // Only a daemon that does not know the request answers with a usage error.
-        Err(fault) if fault.exit == Exit::Usage => fetch(socket, false),
-        Err(fault) => Err(fault),
+    match DaemonClient::connect(socket)?.ask(request)? {
+        ResponseKind::Settings(settings) => readable(*settings),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -252,7 +248,12 @@ pub(super) fn fetch_revision(socket: &Path, revision: u64) -> Result<Settings, F
     let request = RequestKind::FindSettings(FindSettings { names, revision: Some(revision) });
     match DaemonClient::connect(socket)?.ask(request)? {
         ResponseKind::Settings(settings) if settings.revision == revision => readable(*settings),
-        ResponseKind::Settings(_) => Err(unsupported("earlier revisions")),
+        // The daemon of release 0.3.0 answers with the current revision.
+        ResponseKind::Settings(_) => Err(Fault::of(
+            FailureCode::ReleaseMismatch,
+            "this release of holdfastd cannot show earlier revisions",
+            "upgrade and restart holdfastd on this member",
+        )),
         _ => Err(unexpected_response()),
     }
 }
@@ -274,23 +275,11 @@ pub(super) fn preview(socket: &Path, request: ChangeSettings) -> Result<Settings
 
 /// Has the daemon check the running configuration, or find the connection of each local user.
 pub(super) fn check_running(socket: &Path, logins: bool) -> Result<CheckedSettings, Fault> {
-    match DaemonClient::connect_for_change(socket)?
-        .ask(RequestKind::CheckSettings(CheckSettings { logins }))
-    {
-        Ok(ResponseKind::CheckedSettings(checked)) => Ok(checked),
-        Ok(_) => Err(unexpected_response()),
-        Err(fault) if fault.exit == Exit::Usage => Err(unsupported("this check")),
-        Err(fault) => Err(fault),
+    let request = RequestKind::CheckSettings(CheckSettings { logins });
+    match DaemonClient::connect_for_change(socket)?.ask(request)? {
+        ResponseKind::CheckedSettings(checked) => Ok(checked),
+        _ => Err(unexpected_response()),
     }
-}
-
-/// Returns the error for a feature that a daemon of an earlier release lacks.
-pub(super) fn unsupported(feature: &str) -> Fault {
-    Fault::of(
-        FailureCode::ReleaseMismatch,
-        format_args!("nothing has changed: this release of holdfastd does not support {feature}"),
-        "upgrade and restart holdfastd on this member",
-    )
 }
 
 /// Applies or previews a change of the cluster-wide configuration, and describes its effects.
@@ -314,10 +303,7 @@ pub(super) fn change(
 
     match DaemonClient::connect_for_change(socket)?.ask(RequestKind::ChangeSettings(request))? {
         ResponseKind::Done(done) => report_change(socket, &done, trial),
-        ResponseKind::SettingsPlan(plan) if trial.dry_run && plan.is_judged => {
-            report_dry_run(&plan, &trial.consent)
-        }
-        ResponseKind::SettingsPlan(_) => Err(unsupported("the search for hazards")),
+        ResponseKind::SettingsPlan(plan) if trial.dry_run => report_dry_run(&plan, &trial.consent),
         _ => Err(unexpected_response()),
     }
 }

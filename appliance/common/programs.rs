@@ -46,7 +46,7 @@ pub struct DaemonArguments {
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Run this shard (experimental). With `[shards]`, every machine runs one daemon for each shard.
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, hide = true, value_name = "N", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(SHARDS_MAX)))]
     pub shard: u8,
     /// Allow a core dump if the daemon crashes. A core dump contains every key.

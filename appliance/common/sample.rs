@@ -4,8 +4,8 @@ use crate::common::stats::{Counter, Segment, path_beside};
 use crate::config::shards::{SHARDS_MAX, socket_of};
 use holdfast_api::{
     BalancedService, Client, ClientError, ClusterStatus, ConnectionInfo, ConnectionListRequest,
-    DropReason, DropReasonsRequest, Event, EventCursor, IkeSa, RequestKind, ResponseKind, Role,
-    SaListRequest, ServiceListRequest, SettingsRequest, Status, StatusRequest, Traffic,
+    DropReason, DropReasonsRequest, Event, EventCursor, FindSettings, IkeSa, RequestKind,
+    ResponseKind, Role, SaListRequest, ServiceListRequest, Status, StatusRequest, Traffic,
 };
 use holdfast_options::{daemon::connection, stored};
 use std::collections::BTreeMap;
@@ -143,14 +143,7 @@ impl Sampler {
             ResponseKind::DropReasons(drops) => drops.reasons,
             _ => Vec::new(),
         };
-        let new = match client.events(&mut self.cursor) {
-            // A daemon of an earlier release does not support events.
-            Err(ClientError::NotUnderstood) => {
-                self.configured = None;
-                Vec::new()
-            }
-            new => new?,
-        };
+        let new = client.events(&mut self.cursor)?;
         let is_another = self.started_unix_ms != status.started_unix_ms;
         if is_another || new.iter().any(|event| event.event == "configuration") {
             self.configured = None;
@@ -258,7 +251,7 @@ fn status(client: &mut Client) -> Result<Status, ClientError> {
     }
 }
 
-/// Fetches the whole list of connections, which a witness and an earlier release do not have.
+/// Fetches the whole list of connections, which a witness does not have.
 fn connection_states(client: &mut Client) -> Option<Vec<ConnectionInfo>> {
     let (mut connections, mut request) = (Vec::new(), ConnectionListRequest::default());
     for _ in 0..PAGES_MAX {
@@ -279,12 +272,8 @@ fn services(client: &mut Client) -> Result<Vec<BalancedService>, ClientError> {
     let (mut services, mut next) = (Vec::new(), Some(ServiceListRequest::default()));
     for _ in 0..PAGES_MAX {
         let Some(request) = next else { break };
-        let page = match client.call(RequestKind::ServiceList(request)) {
-            Ok(ResponseKind::ServiceList(page)) => page,
-            // A daemon of an earlier release has no services.
-            Ok(_) | Err(ClientError::NotUnderstood) => break,
-            Err(error) => return Err(error),
-        };
+        let response = client.call(RequestKind::ServiceList(request))?;
+        let ResponseKind::ServiceList(page) = response else { break };
         services.extend(page.services.into_iter().filter(|it| !it.targets.is_empty()));
         next = page.next;
     }
@@ -294,17 +283,8 @@ fn services(client: &mut Client) -> Result<Vec<BalancedService>, ClientError> {
 /// Returns the names of the configured IKE connections, and whether each has a pool.
 fn configured(client: &mut Client) -> Result<BTreeMap<String, bool>, ClientError> {
     let names = vec!["connection.".to_owned()];
-    let response = match client
-        .call(RequestKind::FindSettings(holdfast_api::FindSettings { names, revision: None }))
-    {
-        Ok(found @ ResponseKind::Settings(_)) => found,
-        // A daemon of an earlier release can only send all settings.
-        Ok(_) | Err(ClientError::NotUnderstood) => {
-            client.call(RequestKind::Settings(SettingsRequest { with_keys: false }))?
-        }
-        Err(error) => return Err(error),
-    };
-    let ResponseKind::Settings(settings) = response else {
+    let request = RequestKind::FindSettings(FindSettings { names, revision: None });
+    let ResponseKind::Settings(settings) = client.call(request)? else {
         return Ok(BTreeMap::new());
     };
     Ok(settings.settings.iter().filter_map(name_and_pool).collect())

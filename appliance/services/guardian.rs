@@ -196,7 +196,6 @@ fn report(socket: &Path, watch: &Weak<ProcessWatch>) {
         let problems = watch.clones().problem().into_iter().collect();
         let report =
             ServiceReport { service: Service::Guardian.into(), problems, address_hook: None };
-        // An older daemon refuses the report, and is watched all the same.
         let answer = Client::connect(socket, STATUS_INTERVAL)
             .and_then(|mut daemon| daemon.call(RequestKind::ServiceReport(report)));
         if answer.is_ok() {

@@ -19,22 +19,10 @@ package_version() {
 # commit_date: prints the date that dpkg gives to every file, so that two builds of one commit are identical.
 commit_date() { git log -1 --no-show-signature --format=%cD 2>/dev/null || date -R; }
 
-# The pages that earlier releases installed or named in messages, each with its current place.
-MOVED_PAGES=(
-  demo.md=contributing/demo.md develop.md=contributing/develop.md formats.md=contributing/formats.md
-  guarantees.md=contributing/guarantees.md internals.md=contributing/internals.md releases.md=contributing/releases.md
-  'health.md=failover.md#member-health' promises.md=contributing/guarantees.md takeover.md=failover.md
-)
-
 # copy_manual DIRECTORY: copies the manual with the repository's layout, so that its links and pictures keep working.
 copy_manual() {
-  local page
   mkdir -p "$1"
   cp -r --parents README.md CHANGELOG.md LICENSE docs/* perf/README.md perf/results/* tests/compliance/* "$1"
-  # A symbolic link would break the relative links of a page that is now in another directory.
-  for page in "${MOVED_PAGES[@]}"; do
-    echo "This page has moved to [${page#*=}](${page#*=})." >"$1/docs/${page%=*}"
-  done
 }
 
 # make_portable TREE PROGRAMS: adds what packages with a static DPDK need: dependencies that hold on every distribution,

@@ -71,11 +71,9 @@ fn write_member(file: &mut Writer, plan: &Plan, member: &Member) {
     if instance.is_none() {
         file.set(member::DATA_DIR, data).explain(stores);
     } else {
-        // Earlier releases left these paths to users' scripts, which replace the line that begins
-        // with `data_dir` by both options. The indentation keeps them from adding a second `socket`.
         file.comment("Another member on this machine has the default paths.");
-        file.set(member::DATA_DIR, data).indent().explain(stores);
-        file.set(member::SOCKET, format!("/run/{directory}/holdfast.sock")).indent();
+        file.set(member::DATA_DIR, data).explain(stores);
+        file.set(member::SOCKET, format!("/run/{directory}/holdfast.sock"));
     }
 }
 

@@ -258,8 +258,6 @@ fn cluster_new_gives_members_on_one_machine_their_own_paths_and_units() {
     assert_eq!(full.data_dir, Path::new("/var/lib/holdfast"));
     assert_eq!(witness.data_dir, Path::new("/var/lib/holdfast-member-1"));
     assert_eq!(witness.socket, Path::new("/run/holdfast-member-1/holdfast.sock"));
-    let text = fs::read_to_string(lab.join("m1/holdfast.toml")).unwrap();
-    assert!(!text.contains("\ndata_dir"), "a script that replaces this line would repeat `socket`");
     let unit = fs::read_to_string(lab.join("m1/holdfast-member-1.service")).unwrap();
     for line in [
         "ExecStart=/usr/bin/holdfastd --config /etc/holdfast-member-1/holdfast.toml ",

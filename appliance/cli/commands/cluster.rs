@@ -137,8 +137,7 @@ pub(super) enum ClusterCommand {
     ///
     /// If this member has ca.key, that key counts as stolen too, and the CA is restricted: it vouches
     /// only for the members and agents that are connected now, and for those that a member invites,
-    /// renews or accepts later. The CA is not restricted in a cluster with shards, or while it is
-    /// being replaced.
+    /// renews or accepts later. The CA is not restricted while it is being replaced.
     ///
     /// The command is refused if the members that remain connected would not be a majority.
     #[command(after_help = examples!["holdfast cluster revoke 2", "holdfast cluster revoke --target web1"])]

@@ -33,7 +33,6 @@ use kinds::Kinds;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
-use zeroize::Zeroizing;
 
 /// The number of revisions that `holdfast config log` lists without `--all`.
 const REVISIONS_SHOWN: usize = 50;
@@ -54,8 +53,7 @@ pub(super) enum ConfigCommand {
     /// Print the cluster-wide configuration as TOML.
     ///
     /// Keys and passwords are replaced by digests. You can edit the output and pass it to
-    /// `holdfast config apply`. In a pipe or a file, renamed options keep their released names, so
-    /// that existing scripts keep working.
+    /// `holdfast config apply`.
     #[command(after_help = examples![
         "holdfast config show > new.toml",
         "# Save a file that never changes the users or the gateway's certificates",
@@ -67,8 +65,8 @@ pub(super) enum ConfigCommand {
         revision: Option<u64>,
         #[command(flatten)]
         kinds: Kinds,
-        /// Print renamed options under their new names, as on a terminal.
-        #[arg(long)]
+        /// Has no effect, and is accepted for the scripts of release 0.3.0.
+        #[arg(long, hide = true)]
         new_names: bool,
     },
     /// Show what applying a file would change, or what has changed since a revision.
@@ -110,7 +108,7 @@ pub(super) enum ConfigCommand {
     #[command(after_help = examples!["holdfast config rollback", "holdfast config rollback 12"])]
     Rollback {
         /// The revision number, as shown by `holdfast config log`. The default is the previous
-        /// revision. With shards, all shards get this revision of shard 0.
+        /// revision.
         #[arg(value_name = "REVISION")]
         revision: Option<u64>,
         /// Also restore a previous common address, and an expired or replaced gateway certificate.
@@ -143,14 +141,13 @@ pub(super) enum ConfigCommand {
     /// Back up the cluster-wide configuration to a file, including all keys and password hashes.
     ///
     /// Restore the backup with `holdfast config apply`, or with the --from option of
-    /// `holdfast cluster new`. Renamed options keep their released names, so that an older release
-    /// can restore the backup too.
+    /// `holdfast cluster new`.
     #[command(after_help = examples!["holdfast config export backup.toml"])]
     Export {
         /// The file to create. Only you can read it, and an existing file is not overwritten.
         file: PathBuf,
-        /// Write renamed options under their new names, which older releases cannot read.
-        #[arg(long)]
+        /// Has no effect, and is accepted for the scripts of release 0.3.0.
+        #[arg(long, hide = true)]
         new_names: bool,
     },
     /// Convert a strongSwan, libreswan or AWS configuration to Holdfast's format.
@@ -243,7 +240,6 @@ pub(super) struct ApplyArguments {
     kinds: Kinds,
     /// Apply the file only if the configuration is still at this revision, as shown by `holdfast
     /// config show` or `holdfast config log`. Otherwise nothing changes, and the exit code is 1.
-    /// With shards, this is a revision of shard 0.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
@@ -265,11 +261,9 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
             upgrade::announce(socket, file, answer)
         }
         ConfigCommand::Import(arguments) => import::run(&arguments),
-        ConfigCommand::Show { revision, kinds, new_names } => {
-            show(socket, revision, &kinds, new_names || width != Width::Any)
-        }
+        ConfigCommand::Show { revision, kinds, new_names: _ } => show(socket, revision, &kinds),
         ConfigCommand::Log { all } => log(socket, all, width),
-        ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
+        ConfigCommand::Export { file, new_names: _ } => export(socket, &file),
         ConfigCommand::Diff(arguments) => diff::run(shards, &arguments),
         ConfigCommand::Apply(arguments) => {
             let trial = arguments.withdrawal.added_to(&arguments.trial);
@@ -424,7 +418,7 @@ fn whole(settings: &SettingMap) -> ChangeSettings {
     ChangeSettings { settings, whole: true, ..ChangeSettings::default() }
 }
 
-fn show(socket: &Path, revision: Option<u64>, kinds: &Kinds, new_names: bool) -> Outcome {
+fn show(socket: &Path, revision: Option<u64>, kinds: &Kinds) -> Outcome {
     let mut settings =
         revision.map_or_else(|| fetch(socket, false), |it| fetch_revision(socket, it))?;
     settings.settings.retain(|it| kinds.cover(&it.name));
@@ -433,8 +427,7 @@ fn show(socket: &Path, revision: Option<u64>, kinds: &Kinds, new_names: bool) ->
         revision => format!("{REVISION_COMMENT}{revision}\n{kinds}"),
     };
 
-    let mut answer =
-        Answer::new(header + as_file(&as_map(&settings), new_names).as_str(), &settings)?;
+    let mut answer = Answer::new(header + shared::render(&as_map(&settings)).as_str(), &settings)?;
     answer.notes.push(if settings.revision == 0 {
         "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
     } else {
@@ -452,11 +445,6 @@ fn show(socket: &Path, revision: Option<u64>, kinds: &Kinds, new_names: bool) ->
     Ok(answer)
 }
 
-fn as_file(settings: &SettingMap, new_names: bool) -> Zeroizing<String> {
-    let render = if new_names { shared::render } else { shared::render_as_stored };
-    render(settings)
-}
-
 fn log(socket: &Path, all: bool, width: Width) -> Outcome {
     let mut settings = fetch_any(socket, false)?;
     let (count, mut notes) = (settings.revisions.len(), Vec::new());
@@ -470,9 +458,9 @@ fn log(socket: &Path, all: bool, width: Width) -> Outcome {
     Ok(Answer { notes, ..Answer::new(revisions(&settings, width), &settings.revisions)? })
 }
 
-fn export(socket: &Path, file: &Path, new_names: bool) -> Outcome {
+fn export(socket: &Path, file: &Path) -> Outcome {
     let settings = fetch(socket, true)?;
-    let text = as_file(&without_passwords(&as_map(&settings)), new_names);
+    let text = shared::render(&without_passwords(&as_map(&settings)));
     write_private(file, text.as_bytes()).map_err(|error| {
         Fault::of(
             FailureCode::FileAccess,

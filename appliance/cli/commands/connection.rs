@@ -2,13 +2,12 @@
 
 mod access;
 mod algorithms;
-mod earlier;
 mod fields;
 mod key;
 mod list;
 mod sheet;
 
-use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::entries::{
     NamedChange, Shown, edit_request, entry_of, fetch_entry, is_applied, look_up, put, remove,
     set_disabled, update,
@@ -252,28 +251,14 @@ fn notes_on_copy(original: &Entry, copy: &Entry) -> Vec<String> {
     notes
 }
 
-/// Initiates a tunnel, and fails unless it comes up. Only a daemon of an earlier release reports
-/// another state than "up" as a success.
+/// Initiates a tunnel, and fails unless it comes up.
 fn start(socket: &Path, name: String) -> Outcome {
     let request = RequestKind::StartConnection(StartConnection { name });
     let ResponseKind::Dials(started) = call(socket, request)? else {
         return Err(unexpected_response());
     };
     let dial = started.dials.first().ok_or_else(unexpected_response)?;
-
-    let (name, address) = (escape(&dial.connection), escape(&dial.address));
-    let mut text = match dial.state.as_str() {
-        "up" => return Answer::new(format!("Connection {name} is up."), &started),
-        "dialling" => {
-            format!("Connection {name} is not up, and is still being initiated to {address}.")
-        }
-        _ => format!("Connection {name} is down."),
-    };
-    if !dial.last_refusal.is_empty() {
-        text += &format!("\nLast failure: {}", escape(&dial.last_refusal.replace('_', " ")));
-    }
-    text += "\nNEXT ACTION: see `holdfast refusals` and `holdfast connection list`";
-    Ok(Answer::new(text, &started)?.with_exit(Exit::Failure))
+    Answer::new(format!("Connection {} is up.", escape(&dial.connection)), &started)
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ pub(super) enum HostCommand {
     #[command(hide = true)]
     OpenFiles(OpenerArguments),
     /// Prepare the ownership of the daemon's data directory, control sockets and NICs.
-    #[command(hide = true, alias = "sockets")]
+    #[command(hide = true)]
     HandOver {
         /// The daemon's user, if that is not the caller.
         #[arg(long, value_name = "NAME")]

@@ -63,12 +63,7 @@ fn pages_of(command: &Command, section: &str, directory: &Path) -> io::Result<()
         }
         writeln!(page, ".fi")?;
     }
-    let file = man.get_filename();
-    for alias in command.get_all_aliases() {
-        let link = directory.join(file.replace(command.get_name(), alias));
-        fs::write(link, format!(".so man{section}/{file}\n"))?;
-    }
-    fs::write(directory.join(file), page)
+    fs::write(directory.join(man.get_filename()), page)
 }
 
 #[cfg(test)]
@@ -84,7 +79,6 @@ mod tests {
             ("holdfast-sa-list.1", "\\-\\-watch"),
             ("holdfast.1", ".SH \"EXIT CODES\""),
             ("holdfast-switchover.1", ".SH \"EXAMPLES\"\n.nf\n\\&holdfast switchover\n"),
-            ("holdfast-handover.1", ".so man1/holdfast-switchover.1"),
             ("holdfast-connection-key.1", "\n.nh\n"),
             ("holdfastd.8", "\\-\\-config"),
             ("holdfast-target-restore.8", "crashed"),
@@ -93,5 +87,6 @@ mod tests {
             assert!(text.contains(word), "{page} lacks {word}: {text}");
         }
         assert!(!directory.path().join("holdfast-manual.1").exists(), "hidden");
+        assert!(!directory.path().join("holdfast-handover.1").exists(), "an alias");
     }
 }

@@ -13,7 +13,7 @@ use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    ConnectionState, FailureCode, PeerInfo, PeerList, PeerListRequest, RequestKind, ResponseKind,
+    ConnectionState, PeerInfo, PeerList, PeerListRequest, RequestKind, ResponseKind,
 };
 use holdfast_options::daemon::connection;
 use serde_json::json;
@@ -119,15 +119,9 @@ fn list(
 }
 
 fn fetch(daemon: &mut DaemonClient<'_>, request: PeerListRequest) -> Result<PeerList, Fault> {
-    match daemon.ask(RequestKind::PeerList(request)) {
-        Ok(ResponseKind::PeerList(page)) => Ok(page),
-        Ok(_) => Err(unexpected_response()),
-        Err(fault) if fault.is_unknown_request() => Err(Fault::of(
-            FailureCode::ReleaseMismatch,
-            "this release of holdfastd has no list of peers",
-            "use `holdfast sa list` on the owner until holdfastd is upgraded and restarted",
-        )),
-        Err(fault) => Err(fault),
+    match daemon.ask(RequestKind::PeerList(request))? {
+        ResponseKind::PeerList(page) => Ok(page),
+        _ => Err(unexpected_response()),
     }
 }
 

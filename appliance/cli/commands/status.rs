@@ -141,13 +141,8 @@ impl StatusScreen {
         let is_alone = status.cluster.as_ref().is_some_and(|it| it.members.len() == 1);
         let not_ready: Vec<_> =
             status.child_sas.iter().filter(|sa| !sa.takeover_ready && !is_alone).collect();
-        let listed = status.child_sas.len();
         let total = usize::try_from(status.child_sas_total).unwrap_or(usize::MAX);
-        // A daemon of an earlier release reports no totals, so count the listed SAs.
-        let (total, ready) = match usize::try_from(status.child_sas_ready).unwrap_or(usize::MAX) {
-            ready if total > 0 => (total, ready),
-            _ => (listed, listed.saturating_sub(not_ready.len())),
-        };
+        let ready = usize::try_from(status.child_sas_ready).unwrap_or(usize::MAX);
         let readiness =
             if is_alone { String::new() } else { format!(", {ready} ready for failover") };
         let summary = format!(
@@ -298,11 +293,8 @@ fn cluster_line(cluster: &ClusterStatus) -> String {
     let reachable = cluster.members.iter().filter(|member| member.role != absent).count();
     let leader = cluster.leader.map_or_else(|| "NO LEADER".into(), |id| format!("leader {id}"));
     let all = counted(cluster.members.len(), "member");
-    let takeback = match cluster.takeback.as_str() {
-        "" => String::new(),
-        word => format!(", failback {}", escape(word)),
-    };
-    format!("{reachable} of {all} reachable, {leader}, term {}{takeback}", cluster.term)
+    let (term, takeback) = (cluster.term, escape(&cluster.takeback));
+    format!("{reachable} of {all} reachable, {leader}, term {term}, failback {takeback}")
 }
 
 fn members(cluster: &ClusterStatus) -> String {

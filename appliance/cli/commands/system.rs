@@ -382,8 +382,8 @@ mod tests {
         let asked = |status: Status| may_restart(&status);
         assert!(asked(sample()).unwrap(), "an owner hands over");
         let mut alone = sample();
-        alone.cluster.as_mut().unwrap().successors_ready = Some(0);
-        assert!(asked(alone).unwrap_err().message.contains("no other member could serve"));
+        alone.cluster.as_mut().unwrap().members[0].stop_obstacle = Some("no successor".into());
+        assert_eq!(asked(alone).unwrap_err().cause.known_code(), Some(FailureCode::MemberNeeded));
         let mut single = sample();
         single.cluster.as_mut().unwrap().members.truncate(1);
         assert!(!asked(single).unwrap(), "the only member reboots without a switchover");
@@ -401,8 +401,10 @@ mod tests {
         let members = &mut status.cluster.as_mut().unwrap().members;
         (members[0].role, members[1].role) = (Role::Standby.into(), Role::Owner.into());
         assert!(!may_restart(&status).unwrap() && may_roll_back(&status).is_ok());
-        status.cluster.as_mut().unwrap().members[2].connected = false;
-        assert!(may_restart(&status).unwrap_err().message.contains("the majority needs"));
+        let members = &mut status.cluster.as_mut().unwrap().members;
+        members[2].connected = false;
+        members[0].stop_obstacle = Some("no majority".into());
+        assert!(may_restart(&status).unwrap_err().message.contains("no majority"));
         assert!(may_roll_back(&status).unwrap_err().next_action.contains("--force"));
         let cluster = status.cluster.as_mut().unwrap();
         (cluster.members[1].connected, cluster.leader) = (false, None);

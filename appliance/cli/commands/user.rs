@@ -333,8 +333,7 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
     similar.max_by_key(|known| (*known == name, *known)).map(str::to_owned)
 }
 
-/// Replaces the `groups` option in a VPN user's configuration. An empty list is left out, because
-/// cluster members that run an older release do not know the option.
+/// Replaces the `groups` option in a VPN user's configuration. An empty list is left out.
 fn with_groups(mut entry: Entry, groups: Vec<String>) -> Entry {
     entry.remove(GROUPS);
     entry.update(GROUPS, Some(groups).filter(|it| !it.is_empty()));

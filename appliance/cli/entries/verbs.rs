@@ -108,7 +108,7 @@ pub(in crate::cli) fn update(
     change(socket, edit_request(settings.revision, vec![setting]), options, &note)
 }
 
-/// Disables or enables an entry. An enabled entry lacks `option`, which earlier releases reject.
+/// Disables or enables an entry. An enabled entry lacks `option`.
 pub(in crate::cli) fn set_disabled(
     socket: &Path,
     list: &'static Section,

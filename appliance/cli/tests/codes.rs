@@ -37,7 +37,7 @@ fn the_codes_reference_page_is_current() {
         "# Problem and failure codes
 
 The wording of a message can change between releases, but its code does not. Use the code in scripts and alerts, and expect
-new codes in later releases. Releases before 0.2.0 report no codes.
+new codes in later releases.
 
 ## Problems and notices
 

@@ -3,8 +3,8 @@
 use super::*;
 use crate::common::clock::unix_ms;
 use holdfast_api::{
-    ChildSa, ConnectionInfo, ConnectionList, ConnectionState, Dial, Dials, IkeSa, MissingSubnets,
-    Setting, Settings, StartConnection,
+    ConnectionInfo, ConnectionList, ConnectionState, Dial, Dials, MissingSubnets, Setting,
+    Settings, StartConnection,
 };
 
 fn configured(names: &[&str]) -> ResponseKind {
@@ -29,16 +29,12 @@ fn cli_connection_start_sends_the_name_to_the_daemon_and_prints_the_tunnel_state
         since_unix_ms: 7,
         ..Dial::default()
     };
-    let slow = Dial { state: "dialling".to_owned(), ..dial.clone() };
     let answer = |dial: &Dial| ResponseKind::Dials(Dials { dials: vec![dial.clone()], next: None });
     let words = ["connection", "start", "site"];
     let (ran, asked) = against(answer(&dial), &words);
     let order = StartConnection { name: "site".to_owned() };
     assert_eq!(asked, Some(RequestKind::StartConnection(order)));
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Ok, "Connection site is up.\n"));
-    let ran = against(answer(&slow), &words).0;
-    assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.out.contains("still being initiated to 203.0.113.9"), "{}", ran.out);
     let json = against(answer(&dial), &["connection", "start", "site", "--json"]).0.json();
     let expected = serde_json::json!({
         "connection": "site", "start": "never", "state": "up", "address": "203.0.113.9",
@@ -86,36 +82,15 @@ fn connection_list_shows_the_daemons_states_and_whole_failures_on_a_terminal() {
 }
 
 #[test]
-fn connection_of_an_earlier_daemon_is_up_only_while_a_peer_answers() {
-    for (state, expected) in [("established", "up"), ("unresponsive", "down")] {
-        let ike = |initiator_spi, responder_spi, state: &str| IkeSa {
-            initiator_spi,
-            responder_spi,
-            connection: "site".into(),
-            state: state.into(),
-            ..IkeSa::default()
-        };
-        let child = |ike_spi| ChildSa { ike_spi, connection: "site".into(), ..ChildSa::default() };
-        let sas = SaList {
-            ike_sas: vec![ike(1, 2, state), ike(3, 4, "unresponsive")],
-            child_sas: [1, 4].map(child).into(),
-            ..SaList::default()
-        };
-        let answers = vec![
-            configured(&["site"]),
-            ResponseKind::Failure(Failure::invalid("unknown request")),
-            ResponseKind::SaList(sas),
-            ResponseKind::Refusals(Refusals::default()),
-        ];
+fn connection_list_keeps_the_released_json_fields() {
+    let connections = vec![ConnectionInfo { name: "site".into(), ..ConnectionInfo::default() }];
+    let list = ResponseKind::ConnectionList(ConnectionList { connections, next: None });
 
-        let json = against_each(answers, &["connection", "list", "--json"]).json();
-        let (row, is_up) = (&json["connections"][0], expected == "up");
-        assert_eq!(
-            serde_json::json!([row["state"], row["up"], row["peers"], row["child_sas"]]),
-            serde_json::json!([expected, is_up, u64::from(is_up), 2])
-        );
-        let released = "name former_key start dialling_since_unix_ms next_attempt_unix_ms last_refusal \
-            missing_subnets more_missing_subnets allow map_remote map_local source_nat groups allowed_sources";
-        assert!(released.split(' ').all(|it| row.get(it).is_some()), "{row}");
-    }
+    let json =
+        against_each(vec![configured(&["site"]), list], &["connection", "list", "--json"]).json();
+    let row = &json["connections"][0];
+    let released = "name state up peers child_sas former_key start dialling_since_unix_ms \
+        next_attempt_unix_ms last_refusal missing_subnets more_missing_subnets allow map_remote map_local \
+        source_nat groups allowed_sources";
+    assert!(released.split(' ').all(|it| row.get(it).is_some()), "{row}");
 }

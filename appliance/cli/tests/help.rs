@@ -1,5 +1,5 @@
 //! Tests that the `--help` text of all three programs is complete, that its examples parse, and
-//! that renamed commands and options still work under their old names.
+//! that exactly the aliases in the manual of release 0.3.0 still work.
 
 use super::manual::typed;
 use super::*;
@@ -7,6 +7,7 @@ use crate::cli::commands::GROUPS;
 use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
+use std::collections::BTreeSet;
 
 /// The verbs that a CLI command's one-line help text may start with.
 const VERBS: &str = "Accept Add Apply Back Cancel Capture Change Check Close Collect Confirm Convert Copy Create Disable \
@@ -111,6 +112,72 @@ fn every_command_that_changes_the_configuration_has_a_dry_run_and_takes_consent(
         }
     }
     assert!(others.iter().chain(&["credential renew"]).all(|it| checked.contains(it)));
+}
+
+/// Adds each alias of a command, of its flags, of their values and of its subcommands to `found`,
+/// and checks that the help shows none of them.
+fn collect_aliases(command: &Command, found: &mut BTreeSet<String>) {
+    let name = command.get_name();
+    assert_eq!(command.get_visible_aliases().count(), 0, "{name}");
+    found.extend(command.get_all_aliases().map(|alias| format!("{alias} = {name}")));
+
+    for argument in command.get_arguments() {
+        let flag = argument.get_long().unwrap_or_default();
+        assert!(argument.get_visible_aliases().unwrap_or_default().is_empty(), "{name}: {flag}");
+        assert!(argument.get_all_short_aliases().is_none(), "{name}: {flag}");
+        let aliases = argument.get_all_aliases().unwrap_or_default();
+        found.extend(aliases.iter().map(|alias| format!("--{alias} = --{flag}")));
+
+        for value in argument.get_possible_values() {
+            let aliases = value.get_name_and_aliases().skip(1);
+            found.extend(aliases.map(|alias| format!("--{flag} {alias} = {}", value.get_name())));
+        }
+    }
+    command.get_subcommands().for_each(|it| collect_aliases(it, found));
+}
+
+#[test]
+fn aliases_are_hidden_and_are_exactly_those_in_the_manual_of_release_0_3_0() {
+    let mut found = BTreeSet::new();
+    programs().iter().for_each(|program| collect_aliases(program, &mut found));
+
+    let expected = [
+        "--esp-lifetime = --child-lifetime",
+        "--forget-former = --forget-previous",
+        "--local-subnet = --local-ts",
+        "--out = --dir",
+        "--peer = --remote-address",
+        "--peer-address = --remote-address",
+        "--remote-subnet = --remote-ts",
+        "--start = --initiator",
+        "--vip = --address",
+        "--vip = --common",
+        "handover = switchover",
+        "stop = disable",
+    ];
+    assert_eq!(Vec::from_iter(found), expected);
+}
+
+#[test]
+fn config_show_and_export_use_the_manuals_names_with_or_without_new_names() {
+    let text = Some("liveness_s = 7\nname = \"a\"\npolicy = \"renew\"\n".to_owned());
+    let settings = vec![holdfast_api::Setting { name: "connection.a".to_owned(), rank: 1, text }];
+    let settings = holdfast_api::Settings { settings, ..Default::default() };
+    let expected = "[[connection]]\ndpd_interval_s = 7\nname = \"a\"\npolicy = \"rekey\"";
+
+    for flag in [None, Some("--new-names")] {
+        let run = |words: &[&str]| {
+            let words = Vec::from_iter(words.iter().copied().chain(flag));
+            against(ResponseKind::Settings(Box::new(settings.clone())), &words).0
+        };
+        // With --wide, the output is the same as in a pipe.
+        assert_eq!(run(&["config", "show", "--wide"]).out.trim(), expected);
+
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("export.toml");
+        assert_eq!(run(&["config", "export", file.to_str().unwrap()]).exit, Exit::Ok);
+        assert_eq!(std::fs::read_to_string(file).unwrap().trim(), expected);
+    }
 }
 
 #[test]

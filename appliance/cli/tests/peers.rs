@@ -53,13 +53,6 @@ fn long_peer_list_is_printed_in_parts_that_form_one_json_value_even_after_an_err
 }
 
 #[test]
-fn peer_list_names_the_command_that_an_earlier_daemon_supports() {
-    let ran =
-        against(ResponseKind::Failure(Failure::invalid("unknown request")), &["peer", "list"]).0;
-    assert!(ran.exit == Exit::Failure && ran.stderr.contains("holdfast sa list"), "{}", ran.stderr);
-}
-
-#[test]
 fn peer_list_refuses_an_unknown_connection() {
     let none = || ResponseKind::Settings(Box::default());
     let words = ["peer", "list", "--connection", "peple"];

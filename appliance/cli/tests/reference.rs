@@ -23,8 +23,7 @@ man pages.
 /// Returns the Markdown tables of the command reference that link to the top-level commands of
 /// `holdfast`.
 fn index(program: &Command) -> String {
-    let mut text =
-        "Every command accepts `--socket`, `--shard`, `--json` and `--wide`.\n\n".to_owned();
+    let mut text = "Every command accepts `--socket`, `--json` and `--wide`.\n\n".to_owned();
     for (heading, names) in GROUPS {
         text += &format!("| {heading} | |\n|---|---|\n");
         text.extend(names.iter().map(|name| link_row(program.find_subcommand(name).unwrap())));
@@ -53,8 +52,6 @@ fn argument_row(argument: &Arg) -> String {
         let help = value.get_help().map(|help| format!(": {}", sentence(&help.to_string())));
         notes.push(format!("<br>`{}`{}", value.get_name(), help.unwrap_or_default()));
     }
-    let aliases = argument.get_all_aliases().unwrap_or_default();
-    notes.extend(aliases.iter().map(|alias| format!("Alias: `--{alias}`.")));
     let default = argument.get_default_values().first().filter(|_| takes_value);
     let default = default.map(|value| format!("`{}`", value.display())).unwrap_or_default();
     let short = argument.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
@@ -70,7 +67,6 @@ fn description(command: &Command, is_program: bool) -> String {
     // The line starts with "Usage:", so the test of the manual's commands does not try to parse its
     // placeholders.
     text += &format!("```text\n{}\n```\n\n", command.clone().render_usage());
-    text.extend(command.get_all_aliases().map(|alias| format!("Alias: `{alias}`.\n\n")));
     let arguments = command.get_arguments().filter(|argument| {
         let is_built_in = ["help", "version"].contains(&argument.get_id().as_str());
         !is_built_in && !argument.is_hide_set() && (is_program || !argument.is_global_set())

@@ -215,7 +215,7 @@ fn member(number: u64, role: Role) -> MemberInfo {
         witness: false,
         fitness: "fit".into(),
         release: "0.1.0".into(),
-        level: 2,
+        level: holdfast_cluster::level::FLOOR,
         standing: "voter".into(),
         round_trip_us: (number != 1).then_some(340),
         certificate_days: None,
@@ -225,9 +225,9 @@ fn member(number: u64, role: Role) -> MemberInfo {
         unverified: Vec::new(),
         guardian_connected: None,
         guardian_problem: None,
-        successor: None,
-        stop_obstacle: None,
-        healthy: None,
+        successor: Some(role == Role::Standby),
+        stop_obstacle: Some(String::new()),
+        healthy: Some(true),
     }
 }
 
@@ -247,7 +247,7 @@ pub(in crate::cli) fn cluster() -> ClusterStatus {
             since_unix_ms: NOON - 192_000,
         }),
         state_hash: "00112233aabbccdd".into(),
-        level: 2,
+        level: holdfast_cluster::level::FLOOR,
         change: String::new(),
         retired: Vec::new(),
         generation: 0,

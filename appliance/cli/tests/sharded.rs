@@ -107,7 +107,11 @@ impl Daemon {
             }
             _ if owner != 1 => {
                 let fix = format!("run the command on member {owner}");
-                ResponseKind::Failure(Failure::new(FailureKind::NotOwner, "not the owner", &fix))
+                ResponseKind::Failure(Failure::of(
+                    holdfast_api::FailureCode::NotOwner,
+                    "not the owner",
+                    &fix,
+                ))
             }
             RequestKind::ChangeMembers(change) => {
                 self.joining.extend(change.add.map(|new| new.address));

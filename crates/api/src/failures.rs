@@ -1,7 +1,6 @@
 //! The codes of the failures of requests and commands. A released code never changes its
 //! meaning.
 
-use crate::released::{self, TRY_AGAIN};
 use crate::{Failure, FailureKind};
 
 /// Whether a failed request should be repeated.
@@ -148,19 +147,14 @@ impl Failure {
     pub fn of(code: FailureCode, message: &str, next_action: &str) -> Self {
         let (kind, retry) = code.class();
         Self {
+            kind: kind.into(),
+            message: message.to_owned(),
+            next_action: next_action.to_owned(),
             code: code.name().to_owned(),
             retryable: retry == Retry::Later,
             outcome_unknown: retry == Retry::Unknown,
-            ..Self::new(kind, message, next_action)
+            ..Self::default()
         }
-    }
-
-    /// Creates an error response without a code, as earlier releases send it. A member uses
-    /// [`Self::of`].
-    #[must_use]
-    pub fn new(kind: FailureKind, message: &str, next_action: &str) -> Self {
-        let (message, next_action) = (message.to_owned(), next_action.to_owned());
-        Self { kind: kind.into(), message, next_action, ..Self::default() }
     }
 
     /// Creates the error response for a request whose fields are invalid.
@@ -180,15 +174,12 @@ impl Failure {
     /// Creates an error response whose suggested fix is to repeat the request.
     #[must_use]
     pub fn try_again(code: FailureCode, message: &str) -> Self {
-        Self::of(code, message, TRY_AGAIN)
+        Self::of(code, message, "try again in a moment")
     }
 
-    /// Returns the code, unless the failure is from another release and this one cannot tell it.
+    /// Returns the code, unless the failure is from a later release that has added it.
     #[must_use]
     pub fn known_code(&self) -> Option<FailureCode> {
-        if self.code.is_empty() {
-            return released::failure_code(&self.message, &self.next_action);
-        }
         FailureCode::ALL.iter().copied().find(|code| code.name() == self.code)
     }
 
@@ -196,17 +187,13 @@ impl Failure {
     /// because the active node changed before the result was known.
     #[must_use]
     pub fn may_take_effect(&self) -> bool {
-        self.outcome_unknown || self.retry() == Some(Retry::Unknown)
+        self.outcome_unknown
     }
 
     /// Returns whether the failed management API request may succeed if it is repeated soon.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
-        self.retryable || self.retry() == Some(Retry::Later)
-    }
-
-    fn retry(&self) -> Option<Retry> {
-        self.known_code().map(|code| code.class().1)
+        self.retryable
     }
 }
 
@@ -219,7 +206,7 @@ mod tests {
         let verdict = |it: Failure| (it.is_temporary(), it.may_take_effect());
         let misleading = "there is no target \", but may still take effect\"";
         assert_eq!(
-            verdict(Failure::of(FailureCode::NotFound, misleading, TRY_AGAIN)),
+            verdict(Failure::of(FailureCode::NotFound, misleading, "try again in a moment")),
             (false, false)
         );
         assert_eq!(verdict(Failure::of(FailureCode::Busy, "", "")), (true, false));

@@ -55,7 +55,7 @@ mod generated;
 mod messages;
 mod names;
 mod problems;
-mod released;
+mod revisions;
 mod status;
 mod tokens;
 

@@ -69,12 +69,9 @@ impl Problem {
         Self { subject: subject.to_string(), ..self }
     }
 
-    /// Returns the code, unless the problem is from another release and this one cannot tell it.
+    /// Returns the code, unless the problem is from a later release that has added it.
     #[must_use]
     pub fn known_code(&self) -> Option<ProblemCode> {
-        if self.code.is_empty() {
-            return crate::released::problem_code(&self.what);
-        }
         ProblemCode::ALL.iter().copied().find(|code| code.name() == self.code)
     }
 }

@@ -1,6 +1,6 @@
 //! The readiness of a cluster member and the liveness of a peer, as the daemon reports them.
 
-use crate::{ConnectionState, IkeSa, Named, Role, Status};
+use crate::{ConnectionState, IkeSa, MemberInfo, Named, Role, Status};
 
 impl Status {
     /// Returns whether this member is the owner, or a standby that could take over immediately.
@@ -9,13 +9,17 @@ impl Status {
     pub fn is_ready(&self) -> bool {
         let members = self.cluster.iter().flat_map(|cluster| &cluster.members);
         let own = members.into_iter().find(|member| member.this);
-        // An earlier release does not say whether the member is a successor.
-        let is_fit = |own: &crate::MemberInfo| {
-            self.child_sas_ready == self.child_sas_total && own.is_healthy()
-        };
         self.role == i32::from(Role::Owner)
             || self.role == i32::from(Role::Standby)
-                && own.is_some_and(|own| own.successor.unwrap_or_else(|| is_fit(own)))
+                && own.is_some_and(|own| own.successor == Some(true))
+    }
+}
+
+impl MemberInfo {
+    /// Returns whether the member reports that it can serve traffic.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.healthy == Some(true)
     }
 }
 

@@ -302,7 +302,7 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
             // All pools have one table of leases, so no address is leased twice.
             let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
             let remedy = "these addresses belong to the pool with the narrower range, or to both if the ranges are equally \
-                 wide; in earlier releases, peers of either pool could get them";
+                 wide";
             problems.warn(Check::PoolsOverlap, *offset, what, remedy);
         }
     }

@@ -5,8 +5,7 @@ use super::Traffic;
 use super::read::{At, Problems, Section, list, text};
 use crate::Check;
 use holdfast_ike::{
-    Admission, Groups, Identity, Overlap, OverlapKind, RemoteAuth, normal_group,
-    overlaps_of_restricted,
+    Admission, Groups, Identity, Overlap, RemoteAuth, alternatives_of_restricted, normal_group,
 };
 use holdfast_ipsec::AddressRange;
 use holdfast_member::Connection;
@@ -70,10 +69,10 @@ pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
     }
 }
 
-/// Warns if the peers of a connection with `allowed_sources` or `common` fare differently than in
-/// earlier releases, or get more access outside the restriction.
+/// Warns if the peers of a connection with `allowed_sources` or `common` get more access outside
+/// the restriction.
 fn check_restrictions(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
-    for Overlap { restricted, other, kind } in overlaps_of_restricted(connections) {
+    for Overlap { restricted, other } in alternatives_of_restricted(connections) {
         let (Some(own), Some(next), Some(offset)) =
             (connections.get(restricted), connections.get(other), places.get(restricted))
         else {
@@ -89,37 +88,14 @@ fn check_restrictions(connections: &[Connection], places: &[usize], problems: &P
         let reaches_more =
             next.inside_ts().iter().any(|more| !reached.iter().any(|it| it.covers(more)));
         let allows_more = reaches_more || own.allow.is_some() && next.allow != own.allow;
-        let (what, remedy) = match kind {
-            OverlapKind::MoreGeneral => (
-                format!(
-                    "its peers are refused {place}; earlier releases gave them the more general connection {other:?}"
-                ),
-                "to admit them there, add a connection with the same remote_id, groups and CAs, but without the restriction",
-            ),
-            OverlapKind::NarrowerCas => (
-                format!(
-                    "peers that connection {other:?} also accepts get that connection, because it trusts narrower CAs; earlier releases gave them this one"
-                ),
-                "if that is not intended, select the peers of this connection by remote_id or groups",
-            ),
-            OverlapKind::Alternative
-                if allows_more && next.admission.includes_sources(&own.admission) =>
-            {
-                (
-                    format!(
-                        "its peers get connection {other:?} {place}, which may allow them more"
-                    ),
-                    "if that is not intended, select the peers of this connection by remote_id or groups",
-                )
-            }
-            OverlapKind::Alternative => continue,
-        };
-        problems.warn(
-            Check::ConnectionsOverlap,
-            *offset,
-            format!("connection {:?}: {what}", own.name),
-            remedy,
-        );
+        if allows_more && next.admission.includes_sources(&own.admission) {
+            let what = format!(
+                "connection {:?}: its peers get connection {other:?} {place}, which may allow them more",
+                own.name
+            );
+            let remedy = "if that is not intended, select the peers of this connection by remote_id or groups";
+            problems.warn(Check::ConnectionsOverlap, *offset, what, remedy);
+        }
     }
 }
 

@@ -4,7 +4,6 @@
 mod declared;
 mod tests;
 
-use super::aliases::{self, Alias};
 use super::shared::Document;
 use holdfast_options::{Content, Declaration, Kind, Preset, Section, agent, daemon};
 use holdfast_testbed::reference_pages::cell;
@@ -21,9 +20,6 @@ This page lists every option of the daemon `holdfastd` and of the agent `holdfas
   members: change it with `holdfast config apply` or `holdfast config reload`.
 * **Restart.** *Yes* means that a change takes effect when the program next starts. For a cluster-wide option, restart the
   members one after the other.
-* **Alias.** An alias is another accepted spelling, usually the name in earlier releases. Setting an option under both
-  names is an error. JSON output keeps the names of earlier releases, and only those names work in the local file of a
-  member that still runs such a release.
 * **Paths** are relative to the directory of the configuration file.
 * **Required** options must be set if their section is present.
 ";
@@ -169,22 +165,14 @@ impl Chapter {
             .then(|| format!("`{}` (except `{}`)", self.header, others.join("`, `")))
     }
 
-    fn aliases_of(&self, row: &Row) -> String {
-        let names = aliases::spellings(self.path(), row.name).skip(1).map(|it| format!("`{it}`"));
-        let values = Alias::find(self.path(), row.name).map_or(&[][..], |alias| &alias.values);
-        let values = values.iter().map(|(released, new)| format!("`{released:?}` for `{new:?}`"));
-        names.chain(values).collect::<Vec<_>>().join("; ")
-    }
-
     fn render(&self, page: &mut String) {
         let Self { program, header, introduction, rows } = self;
         let of = if *program == Program::Agent { " of the agent" } else { "" };
         write!(page, "\n### `{header}`{of}\n\n{introduction}").unwrap();
-        for alias in aliases::spellings("", self.path()).skip(1) {
-            write!(page, " Its alias is `{}`.", header.replace(self.path(), alias)).unwrap();
-        }
-        page.push_str("\n\n| Option | Type | Default | Range or values | Scope | Restart | Description | Alias |\n");
-        page.push_str("|---|---|---|---|---|---|---|---|\n");
+        page.push_str(
+            "\n\n| Option | Type | Default | Range or values | Scope | Restart | Description |\n",
+        );
+        page.push_str("|---|---|---|---|---|---|---|\n");
         for row in rows {
             let (is_shared, needs_restart) = self.effect(row);
             let values = match row.kind {
@@ -192,7 +180,7 @@ impl Chapter {
                 "boolean" => "`true`, `false`".to_owned(),
                 _ => row.values.clone(),
             };
-            let cells: [&str; 8] = [
+            let cells: [&str; 7] = [
                 &format!("`{}`", row.name),
                 row.kind,
                 &row.default,
@@ -200,7 +188,6 @@ impl Chapter {
                 if is_shared { "cluster-wide" } else { "local" },
                 if needs_restart { "yes" } else { "no" },
                 row.description,
-                &self.aliases_of(row),
             ];
             writeln!(page, "| {} |", cells.map(cell).join(" | ")).unwrap();
         }

@@ -29,10 +29,9 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
         }
         let (name, other) = (&narrow.name, &wide.name);
         let relation = if whole.covers(&part) { "lies within" } else { "overlaps" };
-        let note = if wide.is_route_based() { "" } else { "; in earlier releases they could" };
         let what = format!(
             "the network {part} of connection {name:?} {relation} {whole} of connection {other:?}, so peers of \
-             {other:?} cannot use addresses in the smaller network, even while {name:?} has no tunnel{note}"
+             {other:?} cannot use addresses in the smaller network, even while {name:?} has no tunnel"
         );
         let is_contested = is_partner(narrow)
             && is_partner(wide)

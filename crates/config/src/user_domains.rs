@@ -44,9 +44,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
                 ),
                 _ => return None,
             };
-            let what = format!(
-                "{subject} {id} matches only that domain and not {whom}; earlier releases ignored the domain"
-            );
+            let what = format!("{subject} {id} matches only that domain and not {whom}");
             Some((what, remedy))
         };
         if let Some(id) = &connection.remote_identity {

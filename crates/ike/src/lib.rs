@@ -115,8 +115,8 @@ pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{full_identity_of, has_replaced_key, identity_of, user_of};
 pub use persist::record::{is_being_deleted, is_child_being_deleted, is_unresponsive};
 pub use policy::access::{
-    AccessPolicy, Admission, Forecast, Groups, LoginChange, Overlap, OverlapKind, Party, Ppk,
-    Verdict, normal_group, overlaps_of_restricted, shadowed_connections,
+    AccessPolicy, Admission, Forecast, Groups, LoginChange, Overlap, Party, Ppk, Verdict,
+    alternatives_of_restricted, normal_group, shadowed_connections,
 };
 pub use policy::adaptation::{Outlook, Terms};
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};

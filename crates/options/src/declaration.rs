@@ -1,12 +1,14 @@
 //! The properties that every section and option declares.
 
+use crate::Alias;
+
 /// A TOML table, or array of tables, in a configuration file.
 #[derive(Debug)]
 pub struct Section {
     /// The name in the manual, such as `ca` or `cluster.member`.
     pub name: &'static str,
-    /// The other accepted spellings.
-    pub aliases: &'static [Alias],
+    /// The other accepted spelling, from [`crate::ALIASES`].
+    pub alias: Option<&'static Alias>,
     /// Whether the section is an array of tables, such as `[[target]]`.
     pub is_list: bool,
     /// The machines to which the section applies.
@@ -33,8 +35,8 @@ pub enum Scope {
 pub struct Declaration {
     /// The name in the manual and in messages.
     pub name: &'static str,
-    /// The other accepted spellings of the name and of the values.
-    pub aliases: &'static [Alias],
+    /// The other accepted spellings of the name and of the values, from [`crate::ALIASES`].
+    pub alias: Option<&'static Alias>,
     /// The type of the value.
     pub kind: Kind,
     /// The restrictions on the value that `kind` does not state, for the reference page.
@@ -53,17 +55,6 @@ pub struct Declaration {
     pub change: Change,
     /// The description in the reference page, in Markdown.
     pub description: &'static str,
-}
-
-/// Another accepted spelling. A section or an option can have one other name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Alias {
-    /// The original name. The replicated settings keep it, because earlier releases read them.
-    Formerly(&'static str),
-    /// A later name that is only accepted as input.
-    Also(&'static str),
-    /// The original spelling of a keyword, and its spelling in the manual.
-    FormerValue(&'static str, &'static str),
 }
 
 /// The type of an option's value. Ranges are inclusive.
@@ -226,16 +217,11 @@ pub enum Change {
     Logout,
 }
 
-fn stored_name(name: &'static str, aliases: &[Alias]) -> &'static str {
-    let former = |it: &Alias| if let Alias::Formerly(it) = *it { Some(it) } else { None };
-    aliases.iter().find_map(former).unwrap_or(name)
-}
-
 impl Section {
     /// Returns the name in the replicated settings.
     #[must_use]
     pub fn stored_name(&self) -> &'static str {
-        stored_name(self.name, self.aliases)
+        self.alias.map_or(self.name, |it| it.stored)
     }
 
     /// Returns the name of the entry or option, if the replicated setting belongs to this section.
@@ -267,14 +253,13 @@ impl Declaration {
     /// Returns whether `name` is a spelling of the option's name.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
-        let is_it = |it: &Alias| matches!(it, Alias::Formerly(it) | Alias::Also(it) if *it == name);
-        self.name == name || self.aliases.iter().any(is_it)
+        self.name == name || self.alias.is_some_and(|it| it.has_name(name))
     }
 
     /// Returns the name in the replicated settings.
     #[must_use]
     pub fn stored_name(&self) -> &'static str {
-        stored_name(self.name, self.aliases)
+        self.alias.map_or(self.name, |it| it.stored)
     }
 
     /// Returns the lowest and the highest integer that the option accepts. A boolean is 0 or 1.

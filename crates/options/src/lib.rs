@@ -19,6 +19,7 @@
 mod macros;
 
 pub mod agent;
+mod aliases;
 pub mod daemon;
 mod declaration;
 pub mod reach;
@@ -28,9 +29,9 @@ pub mod stored;
 mod tests;
 mod value;
 
+pub use aliases::{ALIASES, Alias};
 pub use declaration::{
-    Access, Alias, Change, Content, Declaration, Kind, LaterValue, Level, Omission, Preset, Scope,
-    Section,
+    Access, Change, Content, Declaration, Kind, LaterValue, Level, Omission, Preset, Scope, Section,
 };
 pub use setting_name::SettingName;
 pub use value::{Setter, Value};

@@ -7,17 +7,19 @@
 macro_rules! section {
     (
         $(#[doc = $introduction:literal])+
-        $module:ident => $($property:ident: $setting:expr),+;
-        $($(#[doc = $text:literal])+ $id:ident => $($field:ident: $value:expr),+;)+
+        $module:ident => name: $section:literal, $($property:ident: $setting:expr),+;
+        $($(#[doc = $text:literal])+ $id:ident => name: $name:literal, $($field:ident: $value:expr),+;)+
     ) => {
         $(#[doc = $introduction])+
         pub mod $module {
-            #[allow(unused_imports, reason = "not every section has aliases")]
-            use crate::{Access::*, Alias::*, Change::*, Content::*, Kind::*, Level::*, Preset::*};
-            use crate::{Declaration, Omission::*, Scope::*, Section};
+            #[allow(unused_imports, reason = "not every section uses every enum")]
+            use crate::{Access::*, Change::*, Content::*, Kind::*, Level::*, Preset::*};
+            use crate::{Alias, Declaration, Omission::*, Scope::*, Section};
 
             /// The section, with all its options.
             pub static SECTION: &Section = &Section {
+                name: $section,
+                alias: Alias::of_declared("", $section),
                 description: concat!($($introduction),+).trim_ascii(),
                 options: &[$($id),+],
                 $($property: $setting),+
@@ -25,6 +27,8 @@ macro_rules! section {
             $(
                 $(#[doc = $text])+
                 pub static $id: &Declaration = &Declaration {
+                    name: $name,
+                    alias: Alias::of_declared($section, $name),
                     description: concat!($($text),+).trim_ascii(),
                     $($field: $value),+
                 };

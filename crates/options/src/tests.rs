@@ -3,7 +3,7 @@
 use crate::daemon::{self, Forwarding, connection, pool};
 use crate::reach::Reach;
 use crate::stored::{Statement, login_lines, parse};
-use crate::{Access, Alias, Change, Content, Scope, Value, agent};
+use crate::{ALIASES, Access, Change, Content, Scope, Value, agent};
 use std::collections::BTreeSet;
 
 #[test]
@@ -11,14 +11,23 @@ fn names_and_aliases_are_unique_in_their_section() {
     for section in daemon::SECTIONS.iter().chain(agent::SECTIONS) {
         let mut names = BTreeSet::new();
         for option in section.options {
-            let others = option.aliases.iter().filter_map(|it| match *it {
-                Alias::Formerly(name) | Alias::Also(name) => Some(name),
-                Alias::FormerValue(..) => None,
-            });
-            assert!(others.clone().count() <= 1, "{option}");
+            let others = option.alias.iter().flat_map(|it| [it.stored, it.new]);
+            let others = others.filter(|it| *it != option.name);
             assert!(others.chain([option.name]).all(|it| names.insert(it)), "{option}");
         }
     }
+}
+
+#[test]
+fn every_alias_but_that_of_a_digest_belongs_to_a_declaration() {
+    let mut declared = Vec::new();
+    for section in daemon::SECTIONS.iter().chain(agent::SECTIONS) {
+        declared.extend(section.alias);
+        declared.extend(section.options.iter().filter_map(|it| it.alias));
+    }
+
+    let others = ALIASES.iter().filter(|it| !declared.contains(it));
+    assert_eq!(Vec::from_iter(others.map(|it| it.documented)), ["previous_psk_digest"]);
 }
 
 #[test]

@@ -86,17 +86,8 @@ pub(crate) fn send(caller: &Caller, input: &Input, change: ChangeSettings) -> Re
             let plan = *done.plan.take().unwrap_or_default();
             Ok(ChangeResult::applied(done, plan))
         }
-        ResponseKind::SettingsPlan(plan) if dry_run && plan.is_judged => {
+        ResponseKind::SettingsPlan(plan) if dry_run => {
             Ok(ChangeResult { dry_run, done: None, plan, undo: None })
-        }
-        ResponseKind::SettingsPlan(_) => {
-            let message = "nothing has changed: a member's release cannot find hazards";
-            let error = Error::new(
-                FailureCode::ReleaseMismatch,
-                message,
-                "upgrade and restart every member",
-            );
-            Err(error.with_status(StatusCode::CONFLICT))
         }
         _ => Err(Error::unexpected_response()),
     }

@@ -13,7 +13,7 @@ use holdfast_api::{
     TokenRole,
 };
 use holdfast_options::stored::DIGEST_SUFFIX;
-use holdfast_options::{Alias, Section, daemon};
+use holdfast_options::{Section, daemon};
 use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -124,11 +124,8 @@ impl<'a> Entry<'a> {
         let documented = |(key, value): (String, Value)| {
             let (name, suffix) = key.split_at(key.trim_end_matches(DIGEST_SUFFIX).len());
             let Some(option) = self.list.option(name) else { return (key, value) };
-            let keyword = option.aliases.iter().find_map(|alias| match *alias {
-                Alias::FormerValue(stored, keyword) if value == stored => Some(keyword.into()),
-                _ => None,
-            });
-            (format!("{option}{suffix}"), keyword.unwrap_or(value))
+            let spellings = option.alias.zip(value.as_str()).and_then(|(it, word)| it.value(word));
+            (format!("{option}{suffix}"), spellings.map_or(value, |(_, keyword)| keyword.into()))
         };
         Ok(stored.into_iter().map(documented).collect())
     }
@@ -229,7 +226,7 @@ fn patch(list: &Section, caller: &Caller, input: &Input) -> Result {
     let mut request = entry.replacement(input, &entry.patched(&input.body)?)?;
     entry.check_preconditions(input)?;
 
-    // A removal by name is deliberate. An older owner refuses an intent, so only a removal has one.
+    // A removal by name is deliberate.
     let removes = input.body.as_object().is_some_and(|it| it.values().any(Value::is_null));
     request.intent = removes.then(|| Intent { is_edit: true, ..Intent::default() });
     Ok(Reply::ok(&changes::send(caller, input, request)?))

@@ -246,7 +246,7 @@ fn differences(theirs: &Theirs<'_>, all: &[Theirs<'_>], import: &Import) -> Vec<
     check("IKE identity beside EAP", eap_id.and(id).is_some() == is_marked("IKE identity"));
     // The gateway has one CA, which every connection with certificates must name.
     let has_certificates = ["certificate", "eap-tls"].contains(&auth);
-    check("CA", texts(ours, "authorities").len() == usize::from(has_certificates));
+    check("CA", texts(ours, "cas").len() == usize::from(has_certificates));
     check("disabled", ours.contains_key("disabled") != disabled.is_empty());
     check("pinned and enabled", remote.list("certs").is_empty() || !disabled.is_empty());
     check("pinning", remote.list("certs").is_empty() != is_marked("pinned"));

@@ -353,16 +353,9 @@ fn psk_rotation_keeps_the_previous_psk_until_the_operator_removes_it() {
     assert!(code == Some(0) && output.contains("--forget-previous"), "{output}");
     cluster.wait_for_revision(2);
     let both = cluster.export(owner, "both");
-    assert!(both.contains(&format!("\nformer_psk = \"{KEY}\"\n")), "{both}");
-    // Scripts and older releases need the released option names, so the new names appear only on
-    // request.
+    assert!(both.contains(&format!("\nprevious_psk = \"{KEY}\"\n")), "{both}");
     let (_, piped) = cluster.run_cli(owner, &["config", "show"]);
-    assert!(piped.contains("\nformer_psk_digest = "), "{piped}");
-    let (_, renamed) = cluster.run_cli(owner, &["config", "show", "--new-names"]);
-    assert!(
-        renamed.contains("\nprevious_psk_digest = ") && !renamed.contains("former"),
-        "{renamed}"
-    );
+    assert!(piped.contains("\nprevious_psk_digest = ") && !piped.contains("former"), "{piped}");
 
     // Repeating the command changes nothing, and a third key is refused, so no key is lost.
     assert_eq!(cluster.run_json(other, &change).unwrap()["changed"], false);
@@ -381,11 +374,12 @@ fn psk_rotation_keeps_the_previous_psk_until_the_operator_removes_it() {
     let apply = ["config", "apply", shown.to_str().unwrap()];
     assert_eq!(cluster.run_json(other, &apply).unwrap()["changed"], false);
 
-    let (code, output) = cluster.run_cli(other, &["connection", "key", "road", "--forget-former"]);
+    let (code, output) =
+        cluster.run_cli(other, &["connection", "key", "road", "--forget-previous"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(3);
     let one = cluster.export(owner, "one");
-    assert!(one.contains(&hex) && !one.contains("former"), "{one}");
+    assert!(one.contains(&hex) && !one.contains("previous"), "{one}");
 }
 
 #[test]
@@ -444,7 +438,7 @@ fn undoing_a_change_keeps_the_changes_and_withdrawals_of_others() {
     run("config revert 2", 1, "user.bob (revision 5)");
     run("config revert 3 --dry-run", 0, "~ connection.road");
     run("config revert 3", 0, "revision 6 is in force");
-    assert!(!run("config show --new-names", 0, "dpd_interval_s = 17").contains("1300"));
+    assert!(!run("config show", 0, "dpd_interval_s = 17").contains("1300"));
 
     let file = cluster.write_shown(standby);
     let (shown, apply) =

@@ -119,33 +119,6 @@ tests:
         exp_samples:
           - { labels: '{alertname="HoldfastNobodyOwns"}', value: 1 }
 
-  - name: with older exporters, only the owner's exporter is down
-    interval: 15s
-    input_series:
-      - { series: 'up{job="holdfast", instance="m1"}', values: 0x12 }
-      - { series: 'up{job="holdfast", instance="m2"}', values: 1x12 }
-      - { series: 'holdfast_owner{job="holdfast", instance="m2"}', values: 0x12 }
-      - { series: 'holdfast_members{job="holdfast", instance="m2"}', values: 3x12 }
-      - { series: 'holdfast_members_connected{job="holdfast", instance="m2"}', values: 3x12 }
-    promql_expr_test:
-      - expr: group by (alertname, cluster, member, target) (ALERTS{alertstate="firing", severity="page"})
-        eval_time: 2m
-        exp_samples: []
-
-  - name: with older exporters, the majority is down
-    interval: 15s
-    input_series:
-      - { series: 'up{job="holdfast", instance="m1"}', values: 0x12 }
-      - { series: 'up{job="holdfast", instance="m2"}', values: 1x12 }
-      - { series: 'holdfast_owner{job="holdfast", instance="m2"}', values: 0x12 }
-      - { series: 'holdfast_members{job="holdfast", instance="m2"}', values: 3x12 }
-      - { series: 'holdfast_members_connected{job="holdfast", instance="m2"}', values: 1x12 }
-    promql_expr_test:
-      - expr: group by (alertname, cluster, member, target) (ALERTS{alertstate="firing", severity="page"})
-        eval_time: 2m
-        exp_samples:
-          - { labels: '{alertname="HoldfastNobodyOwns"}', value: 1 }
-
   - name: a healthy cluster does not hide a dead one
     interval: 15s
     input_series:
@@ -245,29 +218,11 @@ tests:
         eval_time: 2m
         exp_samples: [{ labels: '{member="2"}', value: 1 }]
 
-  - name: a site without a tunnel is reported, also by an older exporter, and unused remote access is not
-    interval: 1m
-    input_series:
-      - { series: 'holdfast_connection_peers{job="holdfast", cluster="a", connection="people"}', values: 0x10 }
-      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="a", connection="people"}', values: 1x10 }
-      - { series: 'holdfast_connection_peers{job="holdfast", cluster="a", connection="branch"}', values: 0x10 }
-      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="a", connection="branch"}', values: 0x10 }
-      - { series: 'holdfast_connection_peers{job="holdfast", cluster="b", shard="1", connection="people"}', values: 0x10 }
-      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="b", shard="1", connection="people"}', values: 1x10 }
-      - { series: 'holdfast_connection_peers{job="holdfast", cluster="old", connection="people"}', values: 0x10 }
-    promql_expr_test:
-      - expr: count by (cluster, connection) (ALERTS{alertstate="firing", alertname="HoldfastConnectionDown"})
-        eval_time: 10m
-        exp_samples:
-          - { labels: '{cluster="a", connection="branch"}', value: 1 }
-          - { labels: '{cluster="old", connection="people"}', value: 1 }
-
   - name: the daemon's state decides about an outage, and the alert keeps the labels of the scrape target
     interval: 1m
     input_series:
       - { series: 'holdfast_connection_peers{job="holdfast", instance="m1", team="net", connection="childless"}', values: 1x6 }
       - { series: 'holdfast_connection_outage{job="holdfast", instance="m1", team="net", connection="childless"}', values: 1x6 }
-      - { series: 'holdfast_connection_peers{job="holdfast", instance="m4", team="lab", connection="older"}', values: 0x6 }
       - { series: 'holdfast_connection_peers{job="holdfast", connection="off"}', values: 0x6 }
       - { series: 'holdfast_connection_state{job="holdfast", connection="off", state="disabled"}', values: 1x6 }
       - { series: 'holdfast_connection_outage{job="holdfast", connection="off"}', values: 0x6 }
@@ -276,15 +231,12 @@ tests:
         eval_time: 6m
         exp_samples:
           - { labels: '{instance="m1", team="net", connection="childless"}', value: 1 }
-          - { labels: '{instance="m4", team="lab", connection="older"}', value: 1 }
 
-  - name: a working shard of any release ends an outage, and an idle shard does not
+  - name: a working shard ends an outage, and an idle shard does not
     interval: 1m
     input_series:
       - { series: 'holdfast_connection_outage{job="holdfast", shard="0", connection="pinned"}', values: 1x6 }
       - { series: 'holdfast_connection_up{job="holdfast", shard="1", connection="pinned"}', values: 1x6 }
-      - { series: 'holdfast_connection_outage{job="holdfast", shard="0", connection="mixed"}', values: 1x6 }
-      - { series: 'holdfast_connection_peers{job="holdfast", shard="1", connection="mixed"}', values: 1x6 }
       - { series: 'holdfast_connection_outage{job="holdfast", shard="0", connection="refused"}', values: 0x6 }
       - { series: 'holdfast_connection_outage{job="holdfast", shard="1", connection="refused"}', values: 1x6 }
       - { series: 'holdfast_connection_peers{job="holdfast", shard="1", connection="refused"}', values: 1x6 }
@@ -306,19 +258,6 @@ tests:
         eval_time: 20m
         exp_samples:
           - { labels: '{code="token_expiring"}', value: 1 }
-
-  - name: a certificate that only older releases report raises an alert 30 days before its end
-    interval: 15s
-    input_series:
-      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="1"}', values: 29x12 }
-      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="2"}', values: 30x12 }
-      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="3"}', values: 5x12 }
-      - { series: 'holdfast_certificate_days{job="holdfast", instance="new", member="3"}', values: 5x12 }
-      - { series: 'holdfast_certificate_expiring{job="holdfast", instance="new", member="3"}', values: 0x12 }
-    promql_expr_test:
-      - expr: group by (member) (ALERTS{alertstate="firing", alertname="HoldfastCertificateEnds"})
-        eval_time: 2m
-        exp_samples: [{ labels: '{member="1"}', value: 1 }]
 
   - name: lasting BGP faults are reported once for each cluster, and a single reset is not
     interval: 1m

@@ -35,7 +35,7 @@ pub(in crate::cli) struct Sponsor {
 impl Sponsor {
     /// Loads this member's key, if its daemon knows of a restricted CA.
     pub(in crate::cli) fn load(config: &Config) -> Result<Option<Self>, Fault> {
-        // A daemon of an earlier release refuses the request.
+        // The command also issues certificates on a machine without a running daemon.
         let answer = call(&config.member.socket, RequestKind::Recovery(RecoveryRequest {}));
         let Ok(ResponseKind::Recovery(recovery)) = answer else { return Ok(None) };
         let Ok(ca) = hex::FromHex::from_hex(&recovery.restricted_ca) else { return Ok(None) };

@@ -104,12 +104,9 @@ pub(in crate::cli) fn run(
             "check `journalctl -u holdfastd` and `holdfast doctor`, then run the same command again",
         )
     })?;
-    // An earlier run with --witness may have written the file. Earlier releases know only `Admit`.
-    let secret = joiner.token.secret;
-    let is_demoted = config.is_witness()
-        && matches!(client.ask(&Request::Describe(secret))?.response, Response::MemberOffer(it) if !it.witness);
-    let admit = if is_demoted { Request::AdmitWitness } else { Request::Admit };
-    client.ask(&admit(secret, address))?;
+    // An earlier run with --witness may have written the file.
+    let admit = if config.is_witness() { Request::AdmitWitness } else { Request::Admit };
+    client.ask(&admit(joiner.token.secret, address))?;
     wait(timeout, &mut report, || step(socket, id)).map_err(|step| {
         Fault::of(
             FailureCode::OutcomeUnknown,
@@ -169,7 +166,7 @@ fn step(socket: &Path, id: u64) -> Option<String> {
     match cluster_status(socket) {
         Err(fault) => Some(fault.message),
         // The level is part of the replicated state.
-        Ok(cluster) if cluster.level < level::SELF_KNOWLEDGE || cluster.leader.is_none() => {
+        Ok(cluster) if cluster.level < level::FLOOR || cluster.leader.is_none() => {
             Some("waiting for the owner to connect to this member's cluster port".to_owned())
         }
         Ok(cluster) => super::membership::step(&cluster, Some(id)),

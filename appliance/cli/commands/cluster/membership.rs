@@ -17,8 +17,7 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct AddArguments {
-    /// The new member's ID and its address for cluster traffic. With shards, give the port of
-    /// shard 0.
+    /// The new member's ID and its address for cluster traffic.
     #[arg(value_name = "ID=ADDRESS:PORT")]
     member: NamedMember,
     /// Add the member as a witness, which votes but never carries traffic.
@@ -154,7 +153,7 @@ mod tests {
             step(&cluster, Some(4)).unwrap().ends_with("warming up, 4200 Child SAs left to load")
         );
         assert_eq!(step(&cluster, None), None, "a removal has no new member to wait for");
-        cluster.members[0].fitness = "fit".into();
+        cluster.members[0].healthy = Some(true);
         cluster.members[0].unverified = vec!["outside".into()];
         assert_eq!(step(&cluster, Some(4)), None);
     }

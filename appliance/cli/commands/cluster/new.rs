@@ -70,7 +70,7 @@ pub(crate) struct NewArguments {
     #[arg(long = "witness", value_name = "MEMBER")]
     witnesses: Vec<String>,
     /// The common address (cluster VIP) that peers connect to, with its prefix length.
-    #[arg(long, visible_alias = "vip", value_name = "ADDRESS/LENGTH")]
+    #[arg(long, alias = "vip", value_name = "ADDRESS/LENGTH")]
     common: Option<String>,
     /// The default gateway on the outside network. Without it, only peers on that network can
     /// connect.
@@ -91,12 +91,12 @@ pub(crate) struct NewArguments {
     ports: Vec<String>,
     /// Experimental: divide the cluster into this many shards, so that several machines carry
     /// traffic. They use the COUNT addresses after --common, and COUNT addresses from --inside on.
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, hide = true, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u8>,
     /// The NICs of a further shard, for all members or for one member. Repeat for shards 1, 2 and
     /// so on. Shard 0 uses --ports. Shards are experimental.
-    #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE", requires = "shards")]
+    #[arg(long, hide = true, value_name = "[MEMBER=]OUTSIDE,INSIDE", requires = "shards")]
     shard_ports: Vec<String>,
     /// A target (backend server) and its address on the inside network. Repeat for each target.
     /// Without targets, peers reach the hosts of the inside network.

@@ -141,9 +141,6 @@ fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
 /// Returns the lines of `holdfast cluster status` on failback policy, member health, round-trip
 /// times and failover readiness.
 fn failover_fields(cluster: &ClusterStatus) -> Vec<Field> {
-    if cluster.takeback.is_empty() {
-        return Vec::new();
-    }
     let order: Vec<String> = cluster.preference.iter().map(ToString::to_string).collect();
     let (order, hold_down_s) = (order.join(" "), cluster.hold_down_ms / 1_000);
     let failback =
@@ -156,11 +153,9 @@ fn failover_fields(cluster: &ClusterStatus) -> Vec<Field> {
     let round_trips = per_member(cluster, |member| {
         member.round_trip_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))
     });
-    // Of an earlier release, only the leader counts the successors.
-    let each = cluster.members.iter().map(|member| member.successor.map(u32::from));
-    let ready = cluster.successors_ready.or_else(|| each.sum()).map_or(String::new(), |ready| {
-        format!("{} could take over immediately", counted(ready, "other member"))
-    });
+    let successors = cluster.members.iter().filter(|member| member.successor == Some(true));
+    let ready =
+        format!("{} could take over immediately", counted(successors.count(), "other member"));
     let problem = cluster.failover_problem.as_ref().map_or(String::new(), |it| escape(&it.what));
     vec![
         ("Failback", failback),

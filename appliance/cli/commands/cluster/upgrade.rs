@@ -10,7 +10,8 @@
 //!   the upgrade.
 //! * Before each step, the member and the owner must both show that the member may stop, unless
 //!   the upgrade is forced.
-//! * An appliance that can verify signatures does so before its switchover.
+//! * An appliance verifies the signature before its switchover.
+//! * Nothing is installed in a cluster below the lowest feature level that this release serves.
 
 mod packages;
 mod remote;
@@ -18,9 +19,10 @@ mod remote;
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::render::escape;
-use crate::cli::stopping::{is_healthy, may_stop, of_each_shard};
+use crate::cli::stopping::{may_stop, of_each_shard};
 use clap::Args;
 use holdfast_api::FailureCode;
+use holdfast_cluster::level::FLOOR;
 use packages::{Format, Kind, is_plain, name_of};
 use remote::{LONG_TIMEOUT, Remote, SHORT_TIMEOUT};
 use serde_json::{Value, json};
@@ -89,7 +91,7 @@ fn is_back(status: &Value, started_before: u64) -> bool {
     let number = |key: &str| status.get(key).and_then(Value::as_u64);
     let members = status.pointer("/cluster/members").and_then(Value::as_array);
     let own = members.into_iter().flatten().find(|member| member["this"] == true);
-    let is_fit = own.is_some_and(|own| is_healthy(own) || own["witness"] == true);
+    let is_fit = own.is_some_and(|own| own["healthy"] == true || own["witness"] == true);
     number("started_unix_ms").is_some_and(|started| started != started_before)
         && is_fit
         && status["cluster"]["leader"].is_u64()
@@ -172,13 +174,14 @@ fn upgrade_all(wanted: &UpgradeArguments, settle: Duration, screen: &mut Screen<
     }
     let (user, _) = wanted.at.rsplit_once('@').unwrap_or(("root", ""));
     let first = Remote { ssh: &wanted.ssh, login: wanted.at.clone() };
-    let members = order(&first.ask("holdfast cluster status --json", SHORT_TIMEOUT)?);
-    let members = members.filter(|members| !members.is_empty()).ok_or_else(|| {
+    let cluster = first.ask("holdfast cluster status --json", SHORT_TIMEOUT)?;
+    let members = order(&cluster).filter(|members| !members.is_empty()).ok_or_else(|| {
         Fault::failure(
             "the cluster has no owner",
             "run `holdfast status` on a member, and upgrade once the cluster is healthy",
         )
     })?;
+    of_each_shard(&cluster).iter().try_for_each(refuse_below_floor)?;
     refuse_shared_machine(&members)?;
     let upgrade = Upgrade { wanted, user, members: &members, settle };
     upgrade.refuse_missing_package()?;
@@ -197,6 +200,30 @@ fn upgrade_all(wanted: &UpgradeArguments, settle: Duration, screen: &mut Screen<
         text += &format!(" These members already ran that release: {}.", listed(&unchanged));
     }
     Answer::new(text, &json!({ "upgraded": done, "unchanged": unchanged }))
+}
+
+/// Refuses a cluster that cannot work together with this release, even if the upgrade is forced.
+fn refuse_below_floor(cluster: &Value) -> Result<(), Fault> {
+    let floor = u64::from(FLOOR);
+    let level_of = |it: &Value| it["level"].as_u64().unwrap_or(0);
+    // The level of a member that does not answer is 0. The cluster's level vouches for that member.
+    let mut members = cluster["members"].as_array().into_iter().flatten();
+    let too_old = members.find(|member| (1..floor).contains(&level_of(member)));
+
+    let fact = match too_old {
+        Some(member) => {
+            format!("member {} supports only feature level {}", member["member"], level_of(member))
+        }
+        None if level_of(cluster) < floor => {
+            format!("the cluster is at feature level {}", level_of(cluster))
+        }
+        None => return Ok(()),
+    };
+    Err(Fault::of(
+        FailureCode::FeatureLevel,
+        format_args!("{fact}, but a rolling upgrade needs level {FLOOR}; nothing was changed"),
+        "upgrade to release 0.3.0 and finalize that upgrade first, or stop all members and start them with the new release",
+    ))
 }
 
 /// Refuses a cluster with two members on one machine. Every remote command addresses the packaged
@@ -305,8 +332,12 @@ impl Upgrade<'_> {
         // The owner may change at any moment, also between the status and the command.
         let mut accepted = vec![Exit::Ok, Exit::NotOwner];
         accepted.extend(self.wanted.force.then_some(Exit::Degraded));
-        // Earlier releases know the command only by this name.
-        self.reach(member).output("holdfast handover", Stdio::null(), &accepted, SHORT_TIMEOUT)?;
+        self.reach(member).output(
+            "holdfast switchover",
+            Stdio::null(),
+            &accepted,
+            SHORT_TIMEOUT,
+        )?;
         self.wait_until_it_may_stop(member)
     }
 
@@ -326,9 +357,6 @@ impl Upgrade<'_> {
         } else {
             self.wait_until_it_may_stop(member)
         }?;
-        let system =
-            format.is_none().then(|| remote.ask(SYSTEM_STATUS, SHORT_TIMEOUT)).transpose()?;
-        system.as_ref().map_or(Ok(()), refuse_trial)?;
         let content = File::open(file).map_err(|error| {
             Fault::of(
                 FailureCode::FileAccess,
@@ -339,8 +367,8 @@ impl Upgrade<'_> {
         let directory = remote.private_directory()?;
         let there = format!("{}/{}", directory.path, name_of(file));
         remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], LONG_TIMEOUT)?;
-        if let Some(system) = &system {
-            verify_system(&remote, system, &there, screen)?;
+        if format.is_none() {
+            verify_system(&remote, &there, screen)?;
         }
         let mut before = self.switch_over(member)?;
         let package = if let Some(format) = format {
@@ -362,8 +390,7 @@ impl Upgrade<'_> {
             }
             Some(package)
         } else {
-            // Earlier releases refuse to reboot the only member.
-            install_system(&remote, &there, self.wanted.force || self.members.len() == 1)?;
+            install_system(&remote, &there, self.wanted.force)?;
             None
         };
 
@@ -390,40 +417,12 @@ impl Upgrade<'_> {
     }
 }
 
-/// Refuses to upgrade an appliance whose new system image has not yet been confirmed as working.
-/// Older releases lack this check, and would overwrite their only good image.
-fn refuse_trial(status: &Value) -> Result<(), Fault> {
-    let mut systems = status["systems"].as_array().into_iter().flatten();
-    if systems.any(|system| system["state"] == "trial") {
-        return Err(Fault::failure(
-            "the running system image is still on trial after an earlier upgrade; wait until `holdfast system status` shows it as kept",
-            "",
-        ));
+/// Has an appliance verify the signature of `file`.
+fn verify_system(remote: &Remote<'_>, file: &str, screen: &mut Screen<'_>) -> Result<(), Fault> {
+    let verdict = remote.ask(&format!("holdfast system verify {file} --json"), LONG_TIMEOUT)?;
+    if let Some(warning) = verdict["warning"].as_str() {
+        let _closed = writeln!(screen.stderr, "holdfast: warning: {}", escape(warning));
     }
-    Ok(())
-}
-
-/// Has an appliance verify the signature of `file`, or warns if its `holdfast system status` shows
-/// a release that cannot.
-fn verify_system(
-    remote: &Remote<'_>,
-    status: &Value,
-    file: &str,
-    screen: &mut Screen<'_>,
-) -> Result<(), Fault> {
-    if status["verifies_signatures"] == true {
-        let verdict = remote.ask(&format!("holdfast system verify {file} --json"), LONG_TIMEOUT)?;
-        if let Some(warning) = verdict["warning"].as_str() {
-            let _closed = writeln!(screen.stderr, "holdfast: warning: {}", escape(warning));
-        }
-        return Ok(());
-    }
-    let _closed = writeln!(
-        screen.stderr,
-        "holdfast: warning: the release on {} cannot verify signatures, and checks only the \
-         file's digest; see docs/appliance.md",
-        remote.login
-    );
     Ok(())
 }
 

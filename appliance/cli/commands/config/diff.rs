@@ -18,8 +18,7 @@ use std::path::Path;
 pub(in crate::cli) struct DiffArguments {
     #[command(flatten)]
     desired: Option<Desired>,
-    /// Show what has changed since this revision, instead of comparing a file. With shards, this is a
-    /// revision of shard 0.
+    /// Show what has changed since this revision, instead of comparing a file.
     #[arg(long, value_name = "REVISION", conflicts_with = "file")]
     from: Option<u64>,
     /// Compare with this revision instead of the running configuration.

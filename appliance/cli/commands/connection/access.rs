@@ -44,9 +44,7 @@ enum List {
     Allow,
     MapRemote,
     MapLocal,
-    #[value(alias = "groups")]
     Group,
-    #[value(alias = "allowed-sources")]
     AllowedSource,
 }
 

@@ -75,9 +75,7 @@ pub(super) struct Fields {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Initiator {
-    #[value(aliases = ["local", "both", "either", "now"])]
     Us,
-    #[value(aliases = ["remote", "them", "never"])]
     Peer,
     OnTraffic,
 }

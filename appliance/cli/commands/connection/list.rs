@@ -1,7 +1,6 @@
 //! `holdfast connection list`: shows the daemon's list of connections, with some of their options.
 
 use super::access::{self, Access};
-use super::earlier;
 use crate::cli::answer::{Fault, Outcome};
 use crate::cli::entries::entries_of;
 use crate::cli::lists::ListOptions;
@@ -64,14 +63,13 @@ fn rows(socket: &Path) -> Result<Vec<ConnectionRow>, Fault> {
 pub(super) fn states(socket: &Path, names: &[&str]) -> Result<Vec<ConnectionInfo>, Fault> {
     let name = if let [only] = names { (*only).to_owned() } else { String::new() };
     let request = ConnectionListRequest { name, ..ConnectionListRequest::default() };
-    let listed = match call(socket, RequestKind::ConnectionList(request)) {
-        Ok(ResponseKind::ConnectionList(list)) => list.connections,
-        Ok(_) => return Err(unexpected_response()),
-        Err(fault) if fault.is_unknown_request() => earlier::states(socket, names)?,
-        Err(fault) => return Err(fault),
+    let ResponseKind::ConnectionList(list) = call(socket, RequestKind::ConnectionList(request))?
+    else {
+        return Err(unexpected_response());
     };
 
-    let mut listed: BTreeMap<_, _> = listed.into_iter().map(|it| (it.name.clone(), it)).collect();
+    let mut listed: BTreeMap<_, _> =
+        list.connections.into_iter().map(|it| (it.name.clone(), it)).collect();
     let state = |&name: &&str| ConnectionInfo {
         name: name.to_owned(),
         ..listed.remove(name).unwrap_or_default()

@@ -76,8 +76,7 @@ fn follow(
         }
         let current = report.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if current != reported || is_check_due && current != ServiceReport::default() {
-            // An older daemon refuses the report, and so does the read-only socket. Hooks run
-            // without it.
+            // The read-only socket refuses the report. Hooks run without it.
             let _refused = request::call(socket, RequestKind::ServiceReport(current.clone()));
             reported = current;
         }

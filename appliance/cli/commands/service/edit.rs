@@ -87,16 +87,13 @@ pub(in crate::cli::commands) struct ServiceArguments {
 #[derive(Debug)]
 pub(super) struct Edit {
     pub(super) request: ChangeSettings,
-    /// Whether no target remains in the default service, which an earlier daemon does not report.
-    pub(super) empties_default: bool,
     /// Whether servers are added to a service that has no address of its own.
     inherits_addresses: bool,
 }
 
 /// Adds or updates a service.
 pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
-    let Edit { request, empties_default, inherits_addresses } =
-        prepare(&fetch(socket)?, arguments)?;
+    let Edit { request, inherits_addresses } = prepare(&fetch(socket)?, arguments)?;
     if inherits_addresses && !has_default_address(socket)? {
         return Err(Fault::usage(
             format!("service {:?} needs an address", arguments.name),
@@ -108,12 +105,9 @@ pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
 
     if !options.consent.accept.iter().any(|it| it == code) {
         let plan = preview(socket, request.clone())?;
-        let found = plan.findings.iter().find(|it| it.code == code).map(|it| it.what.as_str());
-        let presumed = (empties_default && !plan.is_judged)
-            .then_some("the service would take the last targets out of the default service");
-        if let Some(what) = found.or(presumed) {
+        if let Some(finding) = plan.findings.iter().find(|it| it.code == code) {
             return Err(Fault::usage(
-                escape(what),
+                escape(&finding.what),
                 "add --keep-in-default to keep the targets in the default service, or --leave-default to let them leave",
             ));
         }
@@ -193,19 +187,15 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
     request.settings.extend(servers.created.iter().map(Entry::to_setting));
     request.settings.extend(unused_servers(&targets, present.as_slice(), &services));
 
-    let mut after = default_targets(&targets, &services);
+    let after = default_targets(&targets, &services);
     for target in targets.iter().filter(|_| new.keep_in_default) {
-        if before.contains(target.name()) && after.insert(target.name()) {
+        if before.contains(target.name()) && !after.contains(target.name()) {
             let mut target = target.clone();
             target.set(target::DEFAULT_SERVICE, true);
             request.settings.push(target.to_setting());
         }
     }
-    Ok(Edit {
-        request,
-        empties_default: after.is_empty() && !before.is_empty(),
-        inherits_addresses,
-    })
+    Ok(Edit { request, inherits_addresses })
 }
 
 /// Returns `name`, unless it is that of the default service.

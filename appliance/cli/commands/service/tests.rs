@@ -48,7 +48,6 @@ fn cli_service_add_writes_its_options() {
     let text = "name = 'web'\naddresses = ['198.51.100.7']\nprotocols = ['tcp']\n\
         ports = [443, '8000-8010']\ncheck = 'tcp:443'\ntargets = [{ name = 'web1', weight = 3 }]";
     assert_writes(&edit, &[("service.web", text)]);
-    assert!(!edit.empties_default);
     assert!(add(&settings(&[]), "default --target web1").is_err());
 }
 
@@ -80,13 +79,11 @@ fn cli_service_add_keeps_its_targets_in_the_default_service_only_on_request() {
     let service = ("service.web", "name = 'web'\ntargets = ['web1', 'web2']");
     let left = add(&settings, &format!("{line} --leave-default")).unwrap();
     assert_writes(&left, &[service]);
-    assert!(left.empties_default);
 
     let kept = add(&settings, &format!("{line} --keep-in-default")).unwrap();
     let web1 = ("target.web1", "name = 'web1'\ndefault_service = true");
     let web2 = ("target.web2", "name = 'web2'\ndefault_service = true");
     assert_writes(&kept, &[service, web1, web2]);
-    assert!(!kept.empties_default);
 }
 
 #[test]

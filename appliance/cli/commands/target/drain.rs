@@ -4,7 +4,7 @@ use super::targets;
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::render::escape;
 use crate::cli::request;
-use holdfast_api::{FailureCode, RequestKind, Role, Target, TargetDrain, TargetSet};
+use holdfast_api::{RequestKind, Role, Target, TargetDrain, TargetSet};
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -73,11 +73,6 @@ fn verdict(name: &str, target: &Target) -> Option<Outcome> {
     let answer =
         |result, text| Answer::new(text, &json!({ "target": target.name, "result": result }));
     match (target.drain_deadline_s, target.open_flows, target.open_flows_complete) {
-        (_, None, _) => Some(Err(Fault::of(
-            FailureCode::ReleaseMismatch,
-            format_args!("target {name} is draining, but this holdfastd does not count open flows"),
-            "restart holdfastd with the same release as holdfast (see `holdfast --version`)",
-        ))),
         // Flows that the deadline has cut off no longer count, so the deadline comes first.
         (Some(0), ..) => {
             let text = format!(

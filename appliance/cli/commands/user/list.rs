@@ -94,7 +94,7 @@ fn table(rows: &[UserRow], width: Width) -> String {
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
-/// Returns each local user's state and connections. A daemon of an earlier release names none.
+/// Returns each local user's state and connections. The map is empty if the daemon cannot tell.
 pub(super) fn logins(socket: &Path) -> BTreeMap<String, UserLogin> {
     let logins = check_running(socket, true).map(|it| it.logins).unwrap_or_default();
     logins.into_iter().map(|it| (it.user.clone(), it)).collect()

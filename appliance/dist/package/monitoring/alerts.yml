@@ -5,8 +5,7 @@ groups:
     rules:
       - alert: HoldfastNobodyOwns
         # Fires for every cluster that Prometheus knows, unless a member reports that it is the owner. While a member
-        # cannot be scraped, it is enough that another member sees the owner. Older exporters lack holdfast_owner_seen,
-        # so for them it is enough that the member is connected to all other members.
+        # cannot be scraped, it is enough that another member sees the owner.
         expr: |
           (
             group by (cluster) (up{job="holdfast"} or holdfast_up{job="holdfast"})
@@ -17,14 +16,6 @@ groups:
             or (
               holdfast_owner_seen{job="holdfast"} == 1
               and on (cluster) (up{job="holdfast"} == 0 or holdfast_up{job="holdfast"} == 0)
-            )
-            or (
-              (
-                holdfast_owner{job="holdfast"}
-                unless holdfast_owner_seen{job="holdfast"}
-                unless holdfast_members_connected{job="holdfast"} < holdfast_members{job="holdfast"}
-              )
-              and on (cluster) up{job="holdfast"} == 0
             )
           )
         for: 10s
@@ -86,24 +77,13 @@ groups:
           summary: "The member on {{ $labels.instance }} reports that the cluster is degraded or has failed"
           action: "Run `holdfast status` on that member to see each problem and its next action"
       - alert: HoldfastConnectionDown
-        # An idle or disabled connection has no outage. Older owners export no state, and only count the peers.
+        # An idle or disabled connection has no outage.
         # Without shards, the alert keeps the owner's labels for routing. With shards, one working shard is enough.
         expr: |
           holdfast_connection_outage{job="holdfast", shard=""} == 1
           or (
             max by (cluster, connection) (holdfast_connection_outage{job="holdfast", shard!=""}) == 1
-            unless on (cluster, connection) (
-              holdfast_connection_up{job="holdfast"} == 1
-              or (holdfast_connection_peers{job="holdfast"} > 0 unless ignoring (state) holdfast_connection_state{job="holdfast"})
-            )
-          )
-          or (
-            (
-              holdfast_connection_peers{job="holdfast", shard=""} == 0
-              or sum by (cluster, connection) (holdfast_connection_peers{job="holdfast", shard!=""}) == 0
-            )
-            unless on (cluster, connection) holdfast_connection_has_pool{job="holdfast"} == 1
-            unless on (cluster, connection) holdfast_connection_state{job="holdfast"}
+            unless on (cluster, connection) holdfast_connection_up{job="holdfast"} == 1
           )
         for: 5m
         labels: { severity: ticket }
@@ -178,11 +158,10 @@ groups:
           summary: "The data directory on {{ $labels.instance }} has less than 256 MiB of free disk space"
           action: "Free disk space, because holdfastd exits when the disk is full"
       - alert: HoldfastCertificateEnds
-        # Releases below feature level 20 do not export holdfast_certificate_expiring.
         expr: |
           min by (cluster, member) (
-            (holdfast_certificate_days{job="holdfast"} and holdfast_certificate_expiring{job="holdfast"} == 1)
-            or (holdfast_certificate_days{job="holdfast"} < 30 unless on (cluster, member) holdfast_certificate_expiring{job="holdfast"}))
+            holdfast_certificate_days{job="holdfast"} and holdfast_certificate_expiring{job="holdfast"} == 1
+          )
         labels: { severity: ticket }
         annotations:
           summary: "The certificate of member {{ $labels.member }} expires soon (days left: {{ $value }})"

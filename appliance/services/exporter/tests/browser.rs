@@ -87,8 +87,14 @@ fn connections() -> ConnectionList {
 
 fn single_machine() -> Status {
     let (now_unix_ms, role) = (crate::common::clock::unix_ms(), Role::Owner.into());
-    let members =
-        vec![MemberInfo { member: 1, role, this: true, fitness: "fit".into(), ..<_>::default() }];
+    let members = vec![MemberInfo {
+        member: 1,
+        role,
+        this: true,
+        fitness: "fit".into(),
+        healthy: Some(true),
+        ..<_>::default()
+    }];
     let owner = Some(Ownership { member: 1, since_unix_ms: now_unix_ms, ..<_>::default() });
     let cluster = Some(ClusterStatus {
         member: 1,

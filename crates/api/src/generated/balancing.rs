@@ -98,8 +98,7 @@ pub struct Target {
     #[prost(uint64, optional, tag = "120")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline_s: ::core::option::Option<u64>,
-    /// The number of the backend server's flows that have not ended, as far as this node knows them;
-    /// absent from older releases.
+    /// The number of the backend server's flows that have not ended, as far as this node knows them.
     #[prost(uint64, optional, tag = "121")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows: ::core::option::Option<u64>,
@@ -227,7 +226,7 @@ pub struct BalancedService {
     /// The number of healthy targets that the service needs, if it is configured.
     #[prost(uint32, optional, tag = "10")]
     pub min_healthy: ::core::option::Option<u32>,
-    /// The service's state: "ok", "degraded" or "down"; empty from older releases.
+    /// The service's state: "ok", "degraded" or "down".
     #[prost(string, tag = "11")]
     pub state: ::prost::alloc::string::String,
 }

@@ -172,17 +172,16 @@ pub struct MemberInfo {
     #[prost(message, optional, tag = "151")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guardian_problem: ::core::option::Option<Problem>,
-    /// Whether the member is a standby that could take over immediately if the owner's machine failed;
-    /// absent from earlier releases.
+    /// Whether the member is a standby that could take over immediately if the owner's machine failed.
     #[prost(bool, optional, tag = "230")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub successor: ::core::option::Option<bool>,
     /// The reason why the member may not be stopped, even after a switchover. It is empty if the
-    /// member may be stopped, and absent from earlier releases.
+    /// member may be stopped.
     #[prost(string, optional, tag = "231")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_obstacle: ::core::option::Option<::prost::alloc::string::String>,
-    /// Whether the member reports that it can serve traffic; absent from earlier releases.
+    /// Whether the member reports that it can serve traffic.
     #[prost(bool, optional, tag = "240")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy: ::core::option::Option<bool>,

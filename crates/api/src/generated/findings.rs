@@ -108,7 +108,7 @@ pub struct UserLogin {
     /// and none if the user cannot log in.
     #[prost(string, repeated, tag = "2")]
     pub connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The account's state: `enabled`, `disabled` or `expired`. An older release leaves it empty.
+    /// The account's state: `enabled`, `disabled` or `expired`.
     #[prost(string, tag = "3")]
     pub state: ::prost::alloc::string::String,
 }

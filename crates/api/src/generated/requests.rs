@@ -282,7 +282,7 @@ pub(crate) mod response {
     }
 }
 /// The origin of the data in a `Response`. These fields follow those of the response in the same frame,
-/// so `Response` must never use their tags. Earlier releases send none of them.
+/// so `Response` must never use their tags.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Provenance {
@@ -412,9 +412,7 @@ pub struct NewMember {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CancelMemberChange {
 }
-/// A command to drain a target and move its remaining flows to other targets at a deadline. This is
-/// a separate request so that a member running an older release rejects it instead of ignoring the
-/// deadline.
+/// A command to drain a target and move its remaining flows to other targets at a deadline.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TargetDrain {
     /// The backend server's name.
@@ -450,7 +448,7 @@ pub struct Failure {
     /// The suggested fix for the failed request; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: ::prost::alloc::string::String,
-    /// The stable code from docs/codes.md; empty from an earlier release.
+    /// The stable code from docs/codes.md.
     #[prost(string, tag = "4")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub code: ::prost::alloc::string::String,
@@ -479,7 +477,7 @@ pub struct Done {
     /// A one-line description of the result of an operator's command.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// The plan that a configuration change has carried out; absent from an earlier release.
+    /// The plan that a configuration change has carried out.
     #[prost(message, optional, boxed, tag = "3")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: ::core::option::Option<::prost::alloc::boxed::Box<SettingsPlan>>,

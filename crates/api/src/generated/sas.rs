@@ -142,8 +142,7 @@ pub struct ChildSa {
     /// member is the owner (active node).
     #[prost(string, tag = "31")]
     pub continuity: ::prost::alloc::string::String,
-    /// The IPsec mode, "tunnel" or "transport"; empty if the daemon runs an older release that
-    /// supports only tunnel mode.
+    /// The IPsec mode, "tunnel" or "transport".
     #[prost(string, tag = "32")]
     pub mode: ::prost::alloc::string::String,
     /// The traffic counters since the responding member became the owner (active node); absent on
@@ -195,12 +194,10 @@ pub struct SaList {
     /// The Child SA pairs on this page of the list.
     #[prost(message, repeated, tag = "2")]
     pub child_sas: ::prost::alloc::vec::Vec<ChildSa>,
-    /// The total number of IKE SAs; 0 if the cluster member runs an older release, which lists all SAs
-    /// on one page.
+    /// The total number of IKE SAs.
     #[prost(uint64, tag = "3")]
     pub ike_sas_total: u64,
-    /// The total number of Child SAs; 0 if the cluster member runs an older release, which lists all
-    /// SAs on one page.
+    /// The total number of Child SAs.
     #[prost(uint64, tag = "4")]
     pub child_sas_total: u64,
     /// The request for the next page of the SA list, if there is one.
@@ -416,7 +413,7 @@ pub struct RefusedPeer {
     /// The time at which the IKE peer was last refused, in Unix milliseconds.
     #[prost(uint64, tag = "9")]
     pub last_unix_ms: u64,
-    /// The phase that failed: `1` (the IKE SA) or `2` (a Child SA); empty from an earlier release.
+    /// The phase that failed: `1` (the IKE SA) or `2` (a Child SA).
     #[prost(string, tag = "10")]
     pub phase: ::prost::alloc::string::String,
     /// Whether the gateway initiated. If so, `offered` is the peer's answer, and `accepted` says what

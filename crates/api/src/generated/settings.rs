@@ -51,19 +51,17 @@ pub struct ChangeSettings {
     /// Whether VPN users stay connected even if the configuration change modifies their entries.
     #[prost(bool, tag = "7")]
     pub spares_users: bool,
-    /// The configuration revision that must be the current one, or the change is refused. A member of
-    /// an older release ignores this field, and also omits `SettingsPlan.base_revision`.
+    /// The configuration revision that must be the current one, or the change is refused.
     #[prost(uint64, optional, tag = "8")]
     pub if_revision: ::core::option::Option<u64>,
     /// The revision from which the client read the entries that it edits. The change is refused if one
-    /// of them has changed since. A member of an older release ignores this field.
+    /// of them has changed since.
     #[prost(uint64, optional, tag = "9")]
     pub read_revision: ::core::option::Option<u64>,
     /// The hazards that the change may have.
     #[prost(message, optional, tag = "10")]
     pub consent: ::core::option::Option<Consent>,
-    /// Whether to make the change although `plan` is set. A member of an older release, which would
-    /// ignore `consent`, then only returns the plan.
+    /// Whether to make the change although `plan` is set.
     #[prost(bool, tag = "11")]
     pub applies_plan: bool,
     /// A revision to undo, instead of applying `settings`. Later revisions stay.
@@ -196,7 +194,7 @@ pub struct SettingsPlan {
     /// list is shortened if there are many.
     #[prost(message, repeated, tag = "9")]
     pub logins: ::prost::alloc::vec::Vec<UserLogin>,
-    /// Whether the member has looked for findings, which a member of an older release does not.
+    /// Whether the member has looked for findings.
     #[prost(bool, tag = "10")]
     pub is_judged: bool,
     /// The old and new values of the changed options. The list is shortened if there are many.

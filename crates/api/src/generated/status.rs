@@ -104,7 +104,7 @@ pub struct Problem {
     /// The action that the operator should take to fix the reported health problem.
     #[prost(string, tag = "2")]
     pub next_action: ::prost::alloc::string::String,
-    /// The stable code from docs/codes.md; empty from an earlier release.
+    /// The stable code from docs/codes.md.
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub code: ::prost::alloc::string::String,
@@ -189,11 +189,11 @@ pub struct Status {
     #[prost(uint64, tag = "260")]
     pub child_sas_exempt: u64,
     /// The average time for which inbound packets wait for a majority of the members, in microseconds.
-    /// It is absent except on the owner, and below feature level 26.
+    /// It is absent except on the owner.
     #[prost(uint64, optional, tag = "261")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay_wait_us: ::core::option::Option<u64>,
-    /// The longest such wait in the last one to two minutes. Earlier releases do not report it.
+    /// The longest such wait in the last one to two minutes.
     #[prost(uint64, optional, tag = "349")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay_wait_longest_us: ::core::option::Option<u64>,

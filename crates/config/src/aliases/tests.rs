@@ -57,10 +57,10 @@ fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
     let mut section = "";
     let mut lines = Vec::new();
     for line in text.lines() {
-        let value = line.strip_prefix(alias.released).and_then(|rest| rest.strip_prefix(" = "));
+        let value = line.strip_prefix(alias.stored).and_then(|rest| rest.strip_prefix(" = "));
         if line.starts_with('[') {
             section = line.trim_matches(['[', ']']);
-            let is_renamed = alias.section.is_empty() && section == alias.released;
+            let is_renamed = alias.section.is_empty() && section == alias.stored;
             lines.push(if is_renamed { line.replace(section, alias.new) } else { line.to_owned() });
         } else if let Some(value) = value.filter(|_| section == alias.section) {
             let new = alias.value(value.trim_matches('"')).map(|(_, new)| format!("{new:?}"));
@@ -75,7 +75,7 @@ fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
 
 /// Returns the aliases of renamed options that can appear in a member's configuration file.
 fn of_member() -> impl Iterator<Item = &'static Alias> {
-    ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.released))
+    ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.stored))
 }
 
 fn meaning(text: &str, directory: &Path) -> String {
@@ -130,13 +130,13 @@ fn agent_config_accepts_the_gue_section_or_its_alias_marks_but_not_both() {
 #[test]
 fn config_option_set_under_both_names_is_an_error_at_the_line_of_the_alias() {
     let (files, released) = (key_files(), released_file());
-    for alias in of_member().filter(|it| !it.section.is_empty() && it.new != it.released) {
+    for alias in of_member().filter(|it| !it.section.is_empty() && it.new != it.stored) {
         let both = with_new(&released, alias, true);
-        let expected = format!("both {} and {} are set", alias.new, alias.released);
+        let expected = format!("both {} and {} are set", alias.new, alias.stored);
         let problems = Config::parse(&both, files.path()).unwrap_err();
         let [problem] = &problems[..] else { panic!("{problems:?}") };
         assert!(problem.what.starts_with(&expected), "{problem}");
-        let other = if alias.documented == alias.new { alias.released } else { alias.new };
+        let other = if alias.documented == alias.new { alias.stored } else { alias.new };
         assert!(both.lines().nth(problem.line - 1).unwrap().starts_with(other), "{problem}");
         assert_eq!(Document::parse_proposed(&both, files.path()).unwrap_err(), problems);
         assert!(Document::parse(&both, files.path()).unwrap_err().what.starts_with(&expected));

@@ -229,11 +229,7 @@ fn config_check_says_what_happens_to_peers_outside_allowed_sources() {
     };
     let office = "allowed_sources = ['203.0.113.0/24']";
     let carl = entry("carl", &format!("remote_id = 'carl'\n{office}"));
-    let found = about(&[entry("all", ""), carl.clone()]);
-    assert!(
-        matches!(&found[..], [it] if it.contains("refused") && it.contains("\"all\"")),
-        "{found:?}"
-    );
+    assert_eq!(about(&[entry("all", ""), carl.clone()]), [""; 0]);
     assert_eq!(about(&[entry("all", office), carl.clone()]), [""; 0]);
     assert_eq!(about(&[entry("all", ""), carl, entry("home", "remote_id = 'carl'")]), [""; 0]);
     let found = about(&[entry("all", ""), entry("guests", &format!("{office}\nallow = []"))]);

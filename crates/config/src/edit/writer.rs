@@ -52,11 +52,6 @@ impl Writer {
         self.change_last(|line| format!("# {line}"))
     }
 
-    /// Indents the last option.
-    pub fn indent(&mut self) -> &mut Self {
-        self.change_last(|line| format!("  {line}"))
-    }
-
     /// Adds a comment after the last option.
     pub fn explain(&mut self, comment: &str) {
         let comment = comment.replace(char::is_control, " ");

@@ -109,7 +109,7 @@ impl Chapter {
     /// that it names need not exist.
     fn mistake(&self, name: &str, value: &Value) -> Option<String> {
         let row = self.rows.iter().find(|row| row.name == name);
-        let released = Alias::find(self.path(), name).map_or(&[][..], |alias| &alias.values);
+        let released = Alias::find(self.path(), name).map_or(&[][..], |alias| alias.values);
         let is_external = name.ends_with("_digest")
             || row.is_some_and(|row| ["path", "PEM text"].contains(&row.kind));
         let what = if is_external {

@@ -39,7 +39,7 @@ pub(super) fn respell(section: &str, options: &mut Table, to: Spelling) -> Resul
             is_changed |= value.as_str() != Some(wanted);
             value = Value::from(wanted);
         }
-        let wanted = if to == Spelling::Released { alias.released } else { alias.documented };
+        let wanted = if to == Spelling::Released { alias.stored } else { alias.documented };
         is_changed |= written != wanted;
         options.insert(wanted.to_owned(), value);
     }
@@ -141,7 +141,7 @@ fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
 pub fn to_released_spelling(settings: &mut [Setting]) -> Result<(), String> {
     let mut written = BTreeMap::new();
     for Setting { name, text, .. } in settings {
-        let released = respelled_name(name, aliases::released);
+        let released = respelled_name(name, aliases::stored);
         let other = written.insert(released.clone(), name.clone());
         if let Some(other) = other.filter(|other| other != name) {
             return Err(format!(

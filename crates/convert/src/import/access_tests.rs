@@ -259,7 +259,7 @@ fn import_shares_no_users_or_cas_with_an_existing_gateway() {
 
     let only_ann = ipsec(&format!("{passwords}; eap_identity=ann"));
     expect(&only_ann, &["name = \"ann\"", "!name = \"bob\"", "!groups"]);
-    expect(&ipsec(PEOPLE), &["authorities = [\"other\", \"ours\"]"]);
+    expect(&ipsec(PEOPLE), &["cas = [\"other\", \"ours\"]"]);
 
     let alone = ImportOptions { new_gateway: Some([192, 0, 2, 1].into()), ..Default::default() };
     let import = try_import(&[("ipsec.conf", &conf(&passwords))], &alone).unwrap();

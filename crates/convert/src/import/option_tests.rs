@@ -293,7 +293,7 @@ fn import_translates_or_flags_access_restrictions_in_ipsec_conf() {
         ("rightcert=lost.pem".into(), &["REFUSED the peer's certificate lost.pem"]),
         (
             "leftca=\"O=Example, CN=Authority of tests\"; rightca=%same".into(),
-            &["authorities = [\"ours\"]"],
+            &["cas = [\"ours\"]"],
         ),
         ("rightauth=rsa-3072-sha384".into(), &["WIDER rightauth = rsa-3072-sha384"]),
         ("rightcertpolicy=1.2.3".into(), &["WIDER rightcertpolicy"]),
@@ -354,7 +354,7 @@ fn import_keeps_the_meaning_of_libreswan_defaults_and_keywords() {
                 "# [ike] needs local_id = [\"O=Example, CN=gateway\"",
             ][..],
         ),
-        ("rightca=%same", &["authorities = [\"ours\"]", "WEAKER pfs = yes", "!WIDER "]),
+        ("rightca=%same", &["cas = [\"ours\"]", "WEAKER pfs = yes", "!WIDER "]),
         ("esp=aes_gcm256-null-dh19", &["!WIDER ", "!WEAKER "]),
         ("pam-authorize=yes", &["WIDER pam-authorize"]),
         (
@@ -380,7 +380,7 @@ fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
         ("", "", &["auth = \"certificate\"", "!WIDER "][..]),
         ("certs = client.pem", "", &["remote_id = \"O=Example, CN=client\"", "WIDER pinned"]),
         ("cert1 { file = client.pem }", "", &["remote_id = \"O=Example, CN=client\""]),
-        ("cacert1 { file = ours.pem }", "", &["authorities = [\"ours\"]"]),
+        ("cacert1 { file = ours.pem }", "", &["cas = [\"ours\"]"]),
         ("cacert1 { handle = 01 }", "", &["REFUSED remote: cacert1"]),
         ("revocation = strict", "", &["WIDER remote: revocation = strict"]),
         (
@@ -406,11 +406,7 @@ fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
                 "# remote: groups: the imported users are in no group",
             ],
         ),
-        (
-            "auth = eap-tls; cacerts = ours.pem",
-            "",
-            &["auth = \"eap-tls\"", "authorities = [\"ours\"]"],
-        ),
+        ("auth = eap-tls; cacerts = ours.pem", "", &["auth = \"eap-tls\"", "cas = [\"ours\"]"]),
     ] {
         let connection = format!(
             "a {{ version = 2; pools = p; local {{ certs = gateway.pem }}; remote {{ {remote} }}; \

@@ -261,10 +261,7 @@ fn connection_section(text: &mut String, section: &Section) {
     let before = if section.is_usable() { "" } else { "# " };
     let _infallible = writeln!(text, "{before}[[{}]]", connection::SECTION.name);
     for (option, value) in values(section) {
-        // Scripts that were written against earlier releases look for the previous name of `cas`.
-        let is_cas = option.name == connection::CAS.name;
-        let name = if is_cas { option.stored_name() } else { option.name };
-        let _infallible = writeln!(text, "{before}{name} = {}", *value);
+        let _infallible = writeln!(text, "{before}{} = {}", option.name, *value);
     }
 }
 

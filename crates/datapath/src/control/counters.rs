@@ -53,7 +53,6 @@ holdfast_packet::counter_enum! {
         EventsDeferred, "events_deferred", "Events from worker threads that were postponed because the queue to the controller thread was full.";
         Forwarded, "forwarded", "Frames that this member forwarded unchanged to the new owner after a change of owner.";
         Held, "held", "Frames queued while this member was about to become the owner.";
-        Awaiting, "awaiting", "Always 0. Earlier releases counted the frames that were queued until their SA was loaded.";
         Ahead, "ahead", "Authentic ESP packets queued until a majority of the members had their sequence numbers.";
         Polls, "polls", "Polls.";
         BusyPolls, "busy_polls", "Iterations of a worker thread's polling loop that processed at least one packet.";

@@ -28,7 +28,7 @@ mod suspension;
 mod without_evidence;
 
 pub use admission::Admission;
-pub use analysis::{Overlap, OverlapKind, overlaps_of_restricted, shadowed_connections};
+pub use analysis::{Overlap, alternatives_of_restricted, shadowed_connections};
 pub(crate) use evidence::Authenticated;
 #[cfg(test)]
 pub(crate) use evidence::Evidence;

@@ -12,9 +12,7 @@ use super::user_groups::{dana, finished, for_groups, refusal};
 use super::{CLIENT, client, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, OTHER_CA, trust};
 use crate::testing::{ClientConfig, Pair};
-use crate::{
-    IkeConfig, Overlap, OverlapKind, Refusal, RemoteAuth, Verdict, overlaps_of_restricted,
-};
+use crate::{IkeConfig, Overlap, Refusal, RemoteAuth, Verdict, alternatives_of_restricted};
 
 const NEXT_DOOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 77);
@@ -113,20 +111,16 @@ fn restricting_a_connection_does_not_give_it_the_peers_of_one_with_narrower_cas(
         let mut pair = log_in(config.clone(), peer_for("certificate").0);
         assert_eq!(connection_of(&pair).unwrap(), "certificate");
         assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
-        let overlap = Overlap { restricted: 1, other: 0, kind: OverlapKind::NarrowerCas };
-        assert_eq!(overlaps_of_restricted(&config.connections), [overlap]);
     }
 }
 
 #[test]
 fn config_check_knows_that_radius_users_get_an_eap_connection_at_another_vip() {
-    for (radius, kind) in
-        [("radius", OverlapKind::Alternative), ("radius bob", OverlapKind::MoreGeneral)]
-    {
+    let overlap = Overlap { restricted: 1, other: 0 };
+    for (radius, expected) in [("radius", &[overlap][..]), ("radius bob", &[])] {
         let mut config = gateway(&["eap", radius]);
         config.connections[1].common = Some(ELSEWHERE.into());
-        let overlap = Overlap { restricted: 1, other: 0, kind };
-        assert_eq!(overlaps_of_restricted(&config.connections), [overlap]);
+        assert_eq!(alternatives_of_restricted(&config.connections), expected);
     }
 }
 

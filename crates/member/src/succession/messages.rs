@@ -441,7 +441,9 @@ impl MemberMessage {
                 let wire::SettingsAnswer { number, operation, text, next_action, failure } = wire;
                 let outcome = match (failure, next_action) {
                     (Some(failure), _) => Err(Failure::decode(&*failure).ok()?),
-                    (None, Some(fix)) => Err(Failure::of_released_owner(&text, &fix)),
+                    (None, Some(fix)) => {
+                        Err(Failure::of(holdfast_api::FailureCode::ConfigRejected, &text, &fix))
+                    }
                     (None, None) => Ok(Done { operation, text, plan: None }),
                 };
                 Self::SettingsAnswer { number, outcome }

@@ -25,12 +25,7 @@ struct Arguments {
     #[arg(long, default_value_t = 50)]
     brisk_kills: usize,
     /// Make this many planned switchovers for each value of --sas (reduced like --kills).
-    #[arg(
-        long = "switchovers",
-        alias = "handovers",
-        value_name = "SWITCHOVERS",
-        default_value_t = 20
-    )]
+    #[arg(long = "switchovers", value_name = "SWITCHOVERS", default_value_t = 20)]
     handovers: usize,
     /// Measure with these numbers of Child SAs, in ascending order. Each Child SA is a pair of ESP
     /// SAs.
@@ -66,7 +61,7 @@ struct Arguments {
     #[arg(long, value_name = "COMMAND")]
     by: Option<String>,
     /// Also measure keepalived (VRRP) and strongSwan (DPD and the ha plugin) for comparison.
-    #[arg(long = "baselines", alias = "rivals")]
+    #[arg(long = "baselines")]
     rivals: bool,
     /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
@@ -141,20 +136,4 @@ fn perform(arguments: &Arguments, programs: Programs) -> Result<bool, TestbedErr
     Ok(ours
         .map(|row| row.measured)
         .all(|it| it.recovered && it.tunnels.is_none_or(|all| all.delivered_twice == 0)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failover_benchmark_accepts_rivals_and_handovers_as_option_aliases() {
-        for [baselines, switchovers] in
-            [["--baselines", "--switchovers"], ["--rivals", "--handovers"]]
-        {
-            let arguments =
-                Arguments::parse_from(["holdfast-failover", baselines, switchovers, "3"]);
-            assert_eq!((arguments.rivals, arguments.handovers), (true, 3));
-        }
-    }
 }

@@ -94,7 +94,7 @@ told "root's commands follow no link in the daemon's directories, and the daemon
 
 # The units as the releases before that had them.
 rm $units/holdfast-{files,journal}*
-sed -i -E '/^(User|AmbientCapabilities|Environment=HOLDFAST_FILES)=/d; s/hand-over .*/sockets/
+sed -i -E '/^(User|AmbientCapabilities|Environment=HOLDFAST_FILES)=/d; s/hand-over .*/hand-over/
   s/^CapabilityBoundingSet=.*/& CAP_DAC_OVERRIDE/' $units/holdfastd.service
 printf '[Service]\nCapabilityBoundingSet=CAP_SYS_RAWIO CAP_SYS_ADMIN\n' |
   install -D -m 644 /dev/stdin /etc/systemd/system/holdfastd.service.d/cards.conf

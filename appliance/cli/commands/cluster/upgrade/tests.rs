@@ -44,7 +44,7 @@ case $2 in
   "holdfast system verify"*) [ "$host" != "$(cat broken)" ] || { echo "not signed" >&2; exit 1; }
     cat verified ;;
   "holdfast system upgrade"*) echo '{"version": 2}' ;;
-  "holdfast handover") exit "$(cat handover)" ;;
+  "holdfast switchover") exit "$(cat switchover)" ;;
   "mktemp -d "*) cat directory ;;
   cat*) cat >received ;;
   dpkg-deb* | "rpm --query"*) printf 'holdfast\t0.1.0+7.%s\n' "$(cat packaged)" ;;
@@ -57,13 +57,13 @@ esac
 
 /// Runs a rolling upgrade on mock cluster nodes, and returns its result and the install and
 /// switchover commands that ran. Installation fails on the host `broken`. Node 1 is active at the
-/// start, and the host `owner` is active when it is about to be upgraded. `handover` is the exit
+/// start, and the host `owner` is active when it is about to be upgraded. `switchover` is the exit
 /// code of the switchover command.
-fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>, Vec<String>) {
-    let files = [("broken", broken), ("owner", owner), ("handover", handover)];
+fn upgraded(broken: &str, owner: &str, switchover: &str) -> (Result<Answer, Fault>, Vec<String>) {
+    let files = [("broken", broken), ("owner", owner), ("switchover", switchover)];
     let (result, log) = upgraded_with("holdfast_1.deb", &files);
     let ssh_calls =
-        log.lines().filter(|line| line.contains("apt-get") || line.contains("handover"));
+        log.lines().filter(|line| line.contains("apt-get") || line.contains("switchover"));
     (result, ssh_calls.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
 }
 
@@ -74,18 +74,14 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     let path = |name: &str| directory.path().join(name);
     let mut cluster = samples::cluster();
     for (number, member) in (1..).zip(&mut cluster.members) {
-        (member.address, member.fitness) = (format!("10.99.0.{number}:7000"), "fit".into());
+        member.address = format!("10.99.0.{number}:7000");
     }
     let count =
         files.iter().find(|(name, _)| *name == "members").map_or(3, |it| it.1.parse().unwrap());
     cluster.members.truncate(count);
-    if let [owner, standby] = cluster.members.as_mut_slice() {
-        standby.standing = "learner".into();
-        (owner.stop_obstacle, standby.stop_obstacle) = (Some(String::new()), Some(String::new()));
-    }
     fs::write(path("cluster"), serde_json::to_string(&cluster).unwrap()).unwrap();
-    for name in ["status", "degraded"] {
-        cluster.members.iter_mut().skip(2).for_each(|it| it.connected = name == "status");
+    for (name, obstacle) in [("status", ""), ("degraded", "the majority needs it")] {
+        cluster.members.iter_mut().take(2).for_each(|it| it.stop_obstacle = Some(obstacle.into()));
         let cluster = Some(cluster.clone());
         let status = holdfast_api::Status { started_unix_ms: 1, cluster, ..samples::status() };
         fs::write(path(name), serde_json::to_string_pretty(&status).unwrap()).unwrap();
@@ -93,12 +89,12 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     let usual = [
         ("broken", "nobody"),
         ("owner", "10.99.0.1"),
-        ("handover", "0"),
+        ("switchover", "0"),
         ("fails-after", "never"),
         ("verified", r#"{"warning": "this is a downgrade"}"#),
         ("release", "new"),
         ("packaged", "new"),
-        ("system", r#"{"systems": [{"state": "kept"}, {"state": "trial"}]}"#),
+        ("system", r#"{"systems": [{"version": 2, "state": "kept"}]}"#),
         ("directory", "/var/tmp/holdfast-upgrade.a1B2\n"),
         ("ssh", SSH),
     ];
@@ -167,9 +163,41 @@ fn upgrade_refuses_two_members_on_one_machine_before_any_change() {
     assert_eq!(log, "10.99.0.2 holdfast cluster status --json\n");
 }
 
+/// Runs a forced upgrade of a cluster at `level`, whose member 3 supports `level_of_member`.
+fn upgraded_from(level: u32, level_of_member: u32) -> (Result<Answer, Fault>, String) {
+    let mut cluster = samples::cluster();
+    (cluster.level, cluster.members[2].level) = (level, level_of_member);
+    let cluster = serde_json::to_string(&cluster).unwrap();
+    upgraded_with("holdfast_1.deb", &[("cluster", cluster.as_str()), ("force", "")])
+}
+
+#[test]
+fn upgrade_refuses_a_cluster_or_a_member_below_the_floor_before_any_change_even_if_forced() {
+    for (level, level_of_member, cause) in [
+        (FLOOR - 1, FLOOR, "the cluster is at feature level 34"),
+        (FLOOR - 1, 0, "the cluster is at feature level 34"),
+        (FLOOR, FLOOR - 1, "member 3 supports only feature level 34"),
+    ] {
+        let (result, log) = upgraded_from(level, level_of_member);
+        let fault = result.unwrap_err();
+        assert_eq!(fault.cause.known_code(), Some(FailureCode::FeatureLevel));
+        assert!(fault.message.starts_with(cause), "{}", fault.message);
+        assert!(["0.3.0", "stop all members"].iter().all(|way| fault.next_action.contains(way)));
+        assert_eq!(log, "10.99.0.2 holdfast cluster status --json\n");
+    }
+}
+
+#[test]
+fn upgrade_accepts_a_cluster_at_the_floor_with_an_upgraded_or_a_silent_member() {
+    for level_of_member in [FLOOR, FLOOR + 1, 0] {
+        let (result, _) = upgraded_from(FLOOR, level_of_member);
+        assert!(result.is_ok(), "{level_of_member}: {result:?}");
+    }
+}
+
 #[test]
 fn forced_upgrade_goes_on_without_a_majority_or_a_successor() {
-    let files = [("fails-after", "."), ("handover", "3"), ("force", "")];
+    let files = [("fails-after", "."), ("switchover", "3"), ("force", "")];
     let (result, _) = upgraded_with("holdfast_1.deb", &files);
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
 }
@@ -182,7 +210,7 @@ fn pair_is_upgraded_with_a_switchover_and_a_single_member_without() {
             result.unwrap().text,
             format!("These members now run holdfast_1.deb: {upgraded}.")
         );
-        assert_eq!(log.matches("holdfast handover").count(), switchovers, "{log}");
+        assert_eq!(log.matches("holdfast switchover").count(), switchovers, "{log}");
     }
 }
 
@@ -230,32 +258,16 @@ esac
 }
 
 #[test]
-fn rolling_upgrade_refuses_an_appliance_whose_system_image_is_not_yet_confirmed_as_working() {
-    let (result, log) = upgraded_with("holdfast.system", &[]);
-    assert!(result.unwrap_err().message.contains("still on trial"));
-    assert!(!log.contains("system upgrade"), "{log}");
-}
-
-#[test]
 fn rolling_upgrade_does_not_switch_over_if_the_owner_refuses_the_signature() {
-    let system = r#"{"systems": [{"version": 2, "state": "kept"}], "verifies_signatures": true}"#;
-    let files = [("system", system), ("broken", "10.99.0.1")];
+    let files = [("broken", "10.99.0.1")];
     let (result, log) = upgraded_with("holdfast.system", &files);
     assert!(result.unwrap_err().message.contains("not signed; members upgraded so far: 2, 3"));
-    assert!(!log.contains("handover") && !log.contains("0.1 holdfast system upgrade"), "{log}");
-}
-
-#[test]
-fn rolling_upgrade_works_on_appliances_that_cannot_verify_signatures_yet() {
-    let system = r#"{"systems": [{"version": 2, "state": "kept"}]}"#;
-    let (result, log) = upgraded_with("holdfast.system", &[("system", system)]);
-    assert!(result.is_ok() && !log.contains("system verify"), "{result:?} {log}");
+    assert!(!log.contains("switchover") && !log.contains("0.1 holdfast system upgrade"), "{log}");
 }
 
 #[test]
 fn rolling_upgrade_shows_the_downgrade_warning_of_each_appliance() {
-    let system = r#"{"systems": [{"version": 2, "state": "kept"}], "verifies_signatures": true}"#;
-    let (result, log) = upgraded_with("holdfast.system", &[("system", system)]);
+    let (result, log) = upgraded_with("holdfast.system", &[]);
     assert!(result.is_ok(), "{result:?}");
     assert_eq!(log.matches("holdfast: warning: this is a downgrade").count(), 3, "{log}");
 }
@@ -285,7 +297,7 @@ fn rolling_upgrade_upgrades_one_member_at_a_time() {
     let (result, ssh_calls) = upgraded("nobody", "10.99.0.1", "0");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     let install = |host: &str| format!("{host} DEBIAN_FRONTEND=noninteractive apt-get");
-    let owner = "10.99.0.1 holdfast handover".to_owned();
+    let owner = "10.99.0.1 holdfast switchover".to_owned();
     assert_eq!(
         ssh_calls,
         [install("10.99.0.2"), install("10.99.0.3"), owner, install("10.99.0.1")]
@@ -298,7 +310,7 @@ fn rolling_upgrade_continues_if_the_active_node_changes() {
     // the switchover.
     let (result, ssh_calls) = upgraded("nobody", "10.99.0.3", "4");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
-    assert_eq!(ssh_calls[1], "10.99.0.3 holdfast handover");
+    assert_eq!(ssh_calls[1], "10.99.0.3 holdfast switchover");
     assert_eq!(ssh_calls.len(), 4, "{ssh_calls:?}");
 }
 
@@ -327,7 +339,7 @@ fn upgrade_restarts_the_daemons_of_all_shards_and_waits_for_each() {
 "#;
     assert_eq!(restart_with(systemctl, 3), "holdfastd\nholdfastd@1\nholdfastd@1\nholdfastd@2\n");
     assert!(restart_command(2, 3).contains(" holdfast-guardian@2 "));
-    let cluster = json!({ "leader": 1, "members": [{ "this": true, "fitness": "fit" }] });
+    let cluster = json!({ "leader": 1, "members": [{ "this": true, "healthy": true }] });
     let shard = |started: u64| json!({ "started_unix_ms": started, "cluster": cluster });
     let status = |started: [u64; 2]| json!({ "shards": started.map(shard) });
     assert!(are_all_back(&status([3, 4]), &status([1, 2])));

@@ -22,20 +22,6 @@ pub struct Overlap {
     pub restricted: usize,
     /// The index of the other connection.
     pub other: usize,
-    /// The result for the peers that both connections select.
-    pub kind: OverlapKind,
-}
-
-/// The result for the peers that a restricted connection and another connection both select.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OverlapKind {
-    /// The other connection is written for the same peers, and takes those that the restriction
-    /// excludes.
-    Alternative,
-    /// The other connection is more general, so the peers that the restriction excludes are refused.
-    MoreGeneral,
-    /// The other connection wins by its CAs, but lost to the restriction in earlier releases.
-    NarrowerCas,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -182,11 +168,10 @@ pub fn shadowed_connections(connections: &[impl Borrow<Connection>]) -> Vec<(usi
     hidden.collect()
 }
 
-/// Returns, for each connection with `allowed_sources` or `common`, the other connections that may
-/// accept its peers: the first with narrower CAs, all alternatives, and the first more general
-/// connection unless an alternative accepts every peer.
+/// Returns, for each connection with `allowed_sources` or `common`, the connections that are written
+/// for the same peers, and take those that the restriction excludes.
 #[must_use]
-pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Overlap> {
+pub fn alternatives_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Overlap> {
     let is_restricted =
         |it: &Connection| it.common.is_some() || !it.admission.allowed_sources.is_empty();
     let mut all: Vec<Audience<'_>> =
@@ -199,28 +184,21 @@ pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Ov
     let mut found = Vec::new();
     for (restricted, own) in all.iter().enumerate().filter(|(_, it)| is_restricted(it.connection)) {
         let exact = own.exact_identity().and_then(|it| places.get(&Some(it)));
-        let lists = exact.into_iter().chain(places.get(&None)).map(|list| {
+        let later = exact.into_iter().chain(places.get(&None)).flat_map(|list| {
             let is_before = |it: &usize| all.get(*it).is_some_and(|it| it.breadth <= own.breadth);
-            list.split_at(list.partition_point(is_before))
+            list.split_at(list.partition_point(is_before)).1
         });
-        let with_audience = |place: &usize| Some((*place, all.get(*place)?));
-        if matches!(own.kind, Kind::Certificate | Kind::Tls) {
-            let earlier = lists.clone().flat_map(|(earlier, _)| earlier).filter_map(with_audience);
-            let mut winners = earlier
-                .filter(|(_, it)| own.breadth.used_to_beat(it.breadth) && it.may_share_peers(own));
-            let kind = OverlapKind::NarrowerCas;
-            found.extend(winners.next().map(|(other, _)| Overlap { restricted, other, kind }));
-        }
-        let later = lists.flat_map(|(_, later)| later).filter_map(with_audience);
+        let later = later.filter_map(|place| Some((*place, all.get(*place)?)));
         let later = later.filter(|(_, it)| it.reaches_beyond(own)).take(OVERLAPS_MAX);
         for (other, Audience { connection, .. }) in later {
-            let is_alternative = connection.selects_no_more_than(own.connection);
-            let kind =
-                if is_alternative { OverlapKind::Alternative } else { OverlapKind::MoreGeneral };
-            found.push(Overlap { restricted, other, kind });
+            // A more general connection gets none of the excluded peers, because they are refused.
+            if !connection.selects_no_more_than(own.connection) {
+                break;
+            }
+            found.push(Overlap { restricted, other });
             let takes_all =
                 !is_restricted(connection) && own.connection.selects_no_more_than(connection);
-            if takes_all || !is_alternative {
+            if takes_all {
                 break;
             }
         }

@@ -72,13 +72,6 @@ impl Breadth {
         }
     }
 
-    /// Returns whether `self` loses to `other` by its CAs, but won by its restrictions in releases
-    /// below feature level 20.
-    pub(super) fn used_to_beat(self, other: Self) -> bool {
-        let without_cas = |it: Self| Self { cas: (false, 0), ..it };
-        other < self && without_cas(self) < without_cas(other)
-    }
-
     pub(super) fn of_cas(connection: &Connection) -> (bool, usize) {
         match &connection.remote_auth {
             RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {

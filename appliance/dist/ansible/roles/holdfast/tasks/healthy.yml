@@ -7,11 +7,9 @@
   register: holdfast_health
   failed_when: >-
     holdfast_health.rc not in [0, 3]
-    or (holdfast_health.stdout | from_json).problems | selectattr('code', 'defined')
+    or (holdfast_health.stdout | from_json).problems
     | rejectattr('code', 'in', holdfast_expected_codes + holdfast_ignored_codes)
     | rejectattr('what', 'search', holdfast_ignored_sentence) | list != []
-    or (holdfast_health.stdout | from_json).problems | rejectattr('code', 'defined')
-    | rejectattr('what', 'search', (holdfast_expected_sentences + holdfast_ignored_problems) | join('|')) | list != []
     or (holdfast_health.stdout | from_json).cluster.change | default('') != ''
     or (holdfast_health.stdout | from_json).cluster.members | length < 3
   until: holdfast_health is not failed

@@ -31,15 +31,12 @@
       ansible.builtin.command: holdfast config check /etc/holdfast/holdfast.toml
       changed_when: false
 
-    # Earlier releases lack the command, and exit with 2.
     - name: Keep a file that lists only its own member from founding a second cluster
       ansible.builtin.command: holdfast host record-growth
-      register: holdfast_growth
       changed_when: false
-      failed_when: holdfast_growth.rc == 1
       when: holdfast_members | length > 1
 
-    # Earlier releases have neither the drop-in nor the command.
+    # The witness's package has no drop-in.
     - name: Allow a shared interface, if the member has one
       ansible.builtin.command:
         cmd: holdfast host allow-sharing --json

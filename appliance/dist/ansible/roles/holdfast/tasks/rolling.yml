@@ -22,7 +22,4 @@
     loop_var: holdfast_member
   when: >-
     (hostvars[holdfast_member].holdfast_needs_upgrade if holdfast_upgrading
-    else holdfast_status[holdfast_member].problems | selectattr('code', 'defined')
-    | selectattr('code', 'in', holdfast_restart_codes) | list != []
-    or holdfast_status[holdfast_member].problems | rejectattr('code', 'defined')
-    | selectattr('what', 'search', holdfast_restart_sentence) | list != [])
+    else holdfast_status[holdfast_member].problems | selectattr('code', 'in', holdfast_restart_codes) | list != [])

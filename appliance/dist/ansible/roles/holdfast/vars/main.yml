@@ -10,12 +10,6 @@ holdfast_restart_codes: [config_needs_restart, file_needs_restart]
 # These problems last until every member has restarted, so they must not prevent a restart. A switchover accepts a
 # standby whose only fault is that it already uses the new [addresses].
 holdfast_expected_codes: "{{ holdfast_restart_codes + ['config_differs', 'standby_addresses_differ'] }}"
-# Releases before 0.2.0 report the same problems without codes, in these words.
-holdfast_restart_sentence: (take effect after a restart|uses the previous values until it is restarted)$
-holdfast_expected_sentences:
-  - "{{ holdfast_restart_sentence }}"
-  - differs between member [0-9]+ and this member$
-  - '^no standby is ready to take over \S+ \((member [0-9]+: \[addresses\] differ from the owner''s(; )?)+\)$'
 # The pattern (?!) matches nothing, whereas an empty pattern would match everything.
 holdfast_ignored_sentence: "{{ (holdfast_ignored_problems + ['(?!)']) | join('|') }}"
 # This pattern matches a [[shard]] entry in a member's file.
