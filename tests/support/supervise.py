@@ -1,7 +1,8 @@
 """Runs a daemon with a file descriptor store, and starts it again whenever it ends, as systemd does.
 
-Usage: supervise.py COMMAND...
+Usage: supervise.py [--memory FILE] COMMAND...
 
+With --memory, the store begins with that file as the memory that the daemon keeps across restarts.
 SIGUSR1 restarts the daemon, and SIGUSR2 crashes it. The daemon ends with this process.
 """
 
@@ -18,7 +19,7 @@ POLL_S = 0.05
 ADDRESS = f"supervise-{os.getpid()}"
 
 
-def start(store: dict[str, int]) -> int:
+def start(command: list[str], store: dict[str, int]) -> int:
     if child := os.fork():
         return child
     copies = [fcntl.fcntl(it, fcntl.F_DUPFD_CLOEXEC, FIRST_PASSED + len(store)) for it in store.values()]
@@ -26,15 +27,19 @@ def start(store: dict[str, int]) -> int:
         os.dup2(copy, number)
     os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(store)), LISTEN_FDNAMES=":".join(store))
     os.environ["NOTIFY_SOCKET"] = f"@{ADDRESS}"
-    os.execvp("setpriv", ["setpriv", "--pdeathsig=KILL", *sys.argv[1:]])
+    os.execvp("setpriv", ["setpriv", "--pdeathsig=KILL", *command])
 
 
 def main() -> None:
     store: dict[str, int] = {}
+    command = sys.argv[1:]
+    if command[0] == "--memory":
+        store["memory"] = os.open(command[1], os.O_RDWR)
+        command = command[2:]
     notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notifications.bind(f"\0{ADDRESS}")
     notifications.settimeout(POLL_S)
-    daemon = start(store)
+    daemon = start(command, store)
     signal.signal(signal.SIGUSR1, lambda *_: os.kill(daemon, signal.SIGTERM))
     signal.signal(signal.SIGUSR2, lambda *_: os.kill(daemon, signal.SIGKILL))
     while True:
@@ -47,7 +52,7 @@ def main() -> None:
                 os.set_inheritable(files[0], False)
                 store[fields["FDNAME"]] = files[0]
         if os.waitpid(daemon, os.WNOHANG)[0]:
-            daemon = start(store)
+            daemon = start(command, store)
 
 
 main()
