@@ -94,6 +94,10 @@ fn reset_for(own: Ipv4Addr, packet: &[u8]) -> Option<Vec<u8>> {
     host.poll(now)?.packets.pop()
 }
 
+fn replacement(settings: &SettingMap) -> SettingsRequest {
+    SettingsRequest::new(RequestedSettings::Whole(settings.clone()), "test".into())
+}
+
 impl Cluster {
     /// Starts a cluster whose members support `level`, with all three members or only two.
     pub(crate) fn start(
@@ -232,12 +236,8 @@ impl Cluster {
         self.world.final_violations().first().map_or(Ok(()), |it| Err(it.to_string()))
     }
 
-    fn ask(&mut self, settings: &SettingMap, is_plan: bool) -> Result<OperatorReply, String> {
-        let request =
-            SettingsRequest::new(RequestedSettings::Whole(settings.clone()), "test".into());
-        let request =
-            OperatorRequest::ChangeSettings(Box::new(SettingsRequest { is_plan, ..request }));
-        self.request(request)
+    fn ask(&mut self, request: SettingsRequest) -> Result<OperatorReply, String> {
+        self.request(OperatorRequest::ChangeSettings(Box::new(request)))
     }
 
     pub(crate) fn request(&mut self, request: OperatorRequest) -> Result<OperatorReply, String> {
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// Returns what `holdfast config diff` shows.
     pub(crate) fn preview(&mut self, settings: &SettingMap) -> Result<SettingsPlan, String> {
-        match self.ask(settings, true)? {
+        match self.ask(SettingsRequest { is_plan: true, ..replacement(settings) })? {
             OperatorReply::Response(ResponseKind::SettingsPlan(plan)) => Ok(plan),
             other => Err(format!("the preview failed: {other:?}")),
         }
@@ -262,7 +262,18 @@ impl Cluster {
 
     /// Replaces the configuration. The owner may not have applied it to the tunnels yet.
     pub(crate) fn apply(&mut self, settings: &SettingMap) -> Result<(), String> {
-        match self.ask(settings, false)? {
+        self.apply_file(settings, 0)
+    }
+
+    /// Replaces the configuration, and records the number of its file in the history.
+    pub(crate) fn apply_file(&mut self, settings: &SettingMap, file_id: u64) -> Result<(), String> {
+        let mut request = replacement(settings);
+        if file_id != 0 {
+            request = request.pinned(self.state().settings());
+            request.set_file_id(file_id);
+        }
+
+        match self.ask(request)? {
             OperatorReply::Done(_) => Ok(()),
             other => Err(format!("the change failed: {other:?}")),
         }

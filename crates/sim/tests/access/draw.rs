@@ -2,11 +2,12 @@
 //!
 //! All values come from small sets that overlap, so that the features meet each other often.
 
-use crate::model::{Model, level_of, mapped, reached, shown};
+use crate::model::{Model, mapped, reached, shown};
 use crate::terms::{
     Account, Auth, Ca, Certificate, Configuration, Connection, Kind, Packet, Peer, Proof, Protocol,
     Range, Route, Routing, Rule, Selectors, Service, Subject, Tunnel, User,
 };
+use holdfast_cluster::level::LEVEL;
 use holdfast_packet::testing::Prng;
 use holdfast_sim::world::{BEYOND, HOST};
 use std::net::Ipv4Addr;
@@ -137,7 +138,7 @@ pub(crate) struct Draw {
 }
 
 impl Draw {
-    pub(crate) fn new(seed: u64, has_eap: bool) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let has_routing = seed.is_multiple_of(3);
         let mut draw = Self {
             random: Prng::new(seed),
@@ -147,8 +148,7 @@ impl Draw {
             has_ppks: seed.is_multiple_of(7),
             has_restrictions: seed.is_multiple_of(2),
         };
-        let methods = if has_eap { 5 } else { 2 };
-        draw.methods = (0..=draw.below(5)).map(|_| draw.below(methods)).collect();
+        draw.methods = (0..=draw.below(5)).map(|_| draw.below(5)).collect();
         draw
     }
 
@@ -180,8 +180,7 @@ impl Draw {
         self.serial
     }
 
-    /// Returns a configuration that uses only options which a cluster at `level` accepts.
-    pub(crate) fn configuration(&mut self, level: u32) -> Configuration {
+    pub(crate) fn configuration(&mut self) -> Configuration {
         let users = PEOPLE.iter().filter(|(_, proof)| matches!(proof, Proof::Password(_)));
         let user = |(name, _): &(&'static str, _)| User {
             name,
@@ -196,7 +195,7 @@ impl Draw {
         for _ in 0..3 + self.below(4) {
             self.add_connection(&mut config);
         }
-        repair(&mut config, level);
+        repair(&mut config);
         config
     }
 
@@ -390,8 +389,8 @@ impl Draw {
         }
     }
 
-    /// Makes a random change that a cluster at `level` accepts.
-    pub(crate) fn change(&mut self, config: &mut Configuration, level: u32) {
+    /// Makes a random change.
+    pub(crate) fn change(&mut self, config: &mut Configuration) {
         let count = config.connections.len();
         let place = self.below(count as u64) as usize;
         let user = self.below(config.users.len() as u64) as usize;
@@ -414,7 +413,7 @@ impl Draw {
             13..=17 => self.edit_selection(&mut config.connections[place]),
             _ => self.edit_rights(&mut config.connections[place]),
         }
-        repair(config, level);
+        repair(config);
     }
 
     /// Disables, enables or restricts a user or the connection at `place`.
@@ -430,8 +429,8 @@ impl Draw {
     }
 
     /// Narrows the rules, the selectors or the sources of a connection, if they can be narrowed.
-    pub(crate) fn narrow(&mut self, config: &mut Configuration, name: &str, level: u32) {
-        let before = Model { config, level };
+    pub(crate) fn narrow(&mut self, config: &mut Configuration, name: &str) {
+        let before = Model { config, level: LEVEL };
         let (mut new, local_ts) =
             (before.connection(name).clone(), before.local_ts(before.connection(name)));
         match self.below(5) {
@@ -450,11 +449,8 @@ impl Draw {
                 Some(rules) => rules.retain(|rule| rule.is_deny || self.percent(60)),
             },
         }
-        // Below its level, the connection would refuse its peers instead of narrowing their access.
-        if level_of(&new) <= level {
-            *config.connections.iter_mut().find(|it| it.name == name).unwrap() = new;
-            repair(config, level);
-        }
+        *config.connections.iter_mut().find(|it| it.name == name).unwrap() = new;
+        repair(config);
     }
 
     /// Returns one of `ranges`, or one of the `candidates` that lie within them.
@@ -469,8 +465,7 @@ impl Draw {
         if let Some(user) = model.config.users.iter().find(|it| it.name == name) {
             proof = Proof::Password(user.password);
         }
-        // Peers can use a second common address from feature level 13.
-        let vip = if model.level >= 13 { self.one(&VIPS) } else { VIPS[0] };
+        let vip = self.one(&VIPS);
         let source = self.one(&SITES).nth(device.into());
         let with = |ppk| Peer { name, proof, ppk, source, vip };
         // The model does not say which PPKs a peer may use without needing them.
@@ -580,23 +575,8 @@ fn toggle<T: PartialEq>(all: &mut Vec<T>, item: T) {
     }
 }
 
-/// Removes the most common reasons for which the parser, or a cluster at `level`, would refuse a
-/// configuration.
-fn repair(config: &mut Configuration, level: u32) {
-    if level < 32 {
-        config.users.iter_mut().for_each(|it| it.account = Account::Open);
-        for connection in &mut config.connections {
-            (connection.disabled, connection.allow_both_ways) = (false, false);
-        }
-    }
-    if level < 20 {
-        config.default_domain = None;
-    }
-    if level < 17 {
-        config.services.clear();
-        config.certificate_groups.clear();
-        config.users.iter_mut().for_each(|it| it.groups.clear());
-    }
+/// Removes the most common reasons for which the parser would refuse a configuration.
+fn repair(config: &mut Configuration) {
     let tls = config.connections.iter().find(|it| matches!(it.auth, Auth::EapTls(_)));
     let tls = tls.map(|it| it.auth.clone());
     for connection in &mut config.connections {
@@ -619,22 +599,9 @@ fn repair(config: &mut Configuration, level: u32) {
                 Subject::Network { .. } => true,
             });
         }
-        connection.routing.take_if(|_| level < 24 || connection.has_pool);
-        connection.ppk.take_if(|_| level < 25);
-        connection.forward_to_peers &= level >= 24;
+        connection.routing.take_if(|_| connection.has_pool);
         if let Some(routing) = &mut connection.routing {
             routing.is_bgp |= connection.remote_id.is_none_or(|id| id.contains('*'));
-            routing.trust_routes &= level >= 28;
-        }
-        if level < 23 {
-            (connection.map_local, connection.source_nat) = (Vec::new(), false);
-        }
-        if level_of(connection) > level {
-            connection.allow = None;
-        }
-        if level < 17 {
-            (connection.groups, connection.allowed_sources) = (Vec::new(), Vec::new());
-            (connection.map_remote, connection.disconnect_at_expiry) = (Vec::new(), false);
         }
     }
 }

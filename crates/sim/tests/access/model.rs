@@ -76,22 +76,17 @@ impl<'a> Model<'a> {
             return None;
         }
         let reachable = selecting.iter().filter(|(_, it)| is_reachable(it, peer));
-        let (rank, chosen) = match self.level {
-            15.. => reachable.clone().min_by_key(|(rank, it)| (rank, !is_own(it), !fits(it)))?,
-            _ => reachable.clone().find(|(_, it)| !is_pattern(it))?,
-        };
+        let (rank, chosen) =
+            reachable.clone().min_by_key(|(rank, it)| (rank, !is_own(it), !fits(it)))?;
         // A login may go on to a backup tunnel, and a tunnel may stay there.
         let backups = reachable.filter(|(_, it)| {
             self.stands_in(it, chosen) && (tunnel.is_none() || is_own(it) && fits(chosen))
         });
         let backup = backups.min_by_key(|(rank, _)| rank);
         let (rank, chosen) = backup.map_or((rank, chosen), |(rank, it)| (rank, it));
-        let is_ready = |it: &Connection| level_of(it) <= self.level;
         let mut passed_over = selecting.iter().filter(|(other, _)| other < rank);
-        let is_allowed = passed_over.all(|(_, it)| match is_reachable(it, peer) {
-            true => is_ready(it),
-            false => is_alternative(chosen, it),
-        });
+        let is_allowed =
+            passed_over.all(|(_, it)| is_reachable(it, peer) || is_alternative(chosen, it));
         let is_general = chosen.remote_id.is_none() || is_pattern(chosen);
         let escapes =
             is_general && self.config.connections.iter().any(|it| self.lacks_domain_for(it, peer));
@@ -99,7 +94,7 @@ impl<'a> Model<'a> {
         let has_ppk = chosen.ppk.is_none() || chosen.ppk == peer.ppk;
         // A disabled connection is chosen like any other, so its peers get no wider one.
         let is_withdrawn = chosen.disabled || self.is_suspended(peer);
-        (is_allowed && is_ready(chosen) && has_ppk && !escapes && !is_withdrawn).then_some(chosen)
+        (is_allowed && has_ppk && !escapes && !is_withdrawn).then_some(chosen)
     }
 
     /// Returns whether `primary` is disabled, and `backup` is its backup tunnel for the same peers.
@@ -111,7 +106,6 @@ impl<'a> Model<'a> {
         let is_allowed = |it: Range| self.local_ts(primary).iter().any(|own| own.covers(it));
         primary.disabled
             && !backup.disabled
-            && level_of(primary) <= self.level
             && is_alternative(backup, primary)
             && (backup.metric != primary.metric
                 || site(backup).is_some() && site(backup) == site(primary))
@@ -246,28 +240,6 @@ fn rank_of_cas(connection: &Connection) -> (bool, usize) {
 fn is_reachable(connection: &Connection, peer: &Peer) -> bool {
     (connection.allowed_sources.is_empty() || within(&connection.allowed_sources, peer.source))
         && connection.common.is_none_or(|common| common == peer.vip)
-}
-
-/// Returns the feature level that a connection needs (docs/upgrade.md, "Feature levels").
-pub(crate) fn level_of(connection: &Connection) -> u32 {
-    let is_strict = |rule: &Rule| match rule.subject {
-        Subject::Network { from, established, .. } => rule.is_deny || established || from.is_some(),
-        Subject::Service(_) => rule.is_deny,
-    };
-    let needs = [
-        (connection.has_pool, 10),
-        (is_pattern(connection), 15),
-        (connection.allow.is_some() || !connection.map_remote.is_empty(), 17),
-        (!connection.groups.is_empty() || !connection.allowed_sources.is_empty(), 17),
-        (connection.disconnect_at_expiry, 17),
-        (connection.allow.iter().flatten().any(is_strict), 20),
-        (connection.source_nat || !connection.map_local.is_empty(), 23),
-        (connection.routing.is_some() || connection.forward_to_peers, 24),
-        (connection.ppk.is_some(), 25),
-        (connection.routing.is_some_and(|it| it.is_bgp && it.trust_routes), 28),
-        (connection.allow_both_ways || connection.disabled, 32),
-    ];
-    needs.iter().filter(|(is_used, _)| *is_used).map(|(_, level)| *level).max().unwrap_or(1)
 }
 
 /// Splits a name into its Windows domain and the rest.

@@ -10,10 +10,13 @@
 //! hazard, so that the change is refused without consent.
 
 mod accounts;
+mod authors;
+mod hazards;
 mod hub;
 mod lapses;
 mod mistakes;
 mod severities;
+mod slips;
 
 use crate::cluster::{Cluster, Probe};
 use crate::draw::Draw;
@@ -23,20 +26,22 @@ use crate::shell::Daemon;
 use crate::terms::{
     Account, Auth, Configuration, Connection, Kind, Packet, Peer, Range, Selectors, Tunnel,
 };
-use holdfast_api::{Consent, Finding, FindingCode, SettingsPlan, Severity};
+use authors::{Author, Ledger};
+use holdfast_api::{Consent, Finding, FindingCode, SettingsPlan};
+use holdfast_cluster::SettingMap;
 use holdfast_cluster::level::LEVEL;
-use holdfast_config::Check;
-use holdfast_plan::Origin;
 use holdfast_sim::world::BEYOND;
 use hub::{FLOWS, NETWORKS, PARTNERS, SUPPLIER, USERS, VISITORS};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 const CHANGES: u64 = 200;
 const CHANGES_PER_SEED: u64 = 20;
+/// The number of further seeds that may run until each hazard has been needed.
+const SPARE_SEEDS: u64 = 20;
 
 /// The codes of the findings that the surveys can confirm.
-const SURVEYED: [FindingCode; 9] = [
+const SURVEYED: [FindingCode; 12] = [
     FindingCode::LoginMoves,
     FindingCode::LoginLost,
     FindingCode::AccessWidened,
@@ -46,6 +51,9 @@ const SURVEYED: [FindingCode; 9] = [
     FindingCode::ServerUnreachable,
     FindingCode::CredentialRevived,
     FindingCode::RestrictionOmitted,
+    FindingCode::WrongConnection,
+    FindingCode::FileOutdated,
+    FindingCode::EntriesDeleted,
 ];
 
 /// The subject of a finding that lists none.
@@ -55,10 +63,19 @@ static NO_SUBJECT: String = String::new();
 /// it. `None` stands for a refusal.
 type Visit = Option<(String, Vec<bool>)>;
 
-/// A configuration, and everyone's visits from both regions.
+/// A configuration, the revision in which the cluster stores it, and everyone's visits from both regions.
 struct Survey {
     config: Configuration,
+    revision: u64,
+    stored: SettingMap,
     visits: BTreeMap<&'static str, [Visit; 2]>,
+}
+
+impl Survey {
+    /// Returns whether someone has got a connection from either region.
+    fn gives(&self, name: &str, connection: &str) -> bool {
+        self.visits[name].iter().flatten().any(|(got, _)| got == connection)
+    }
 }
 
 /// A difference between two surveys.
@@ -112,6 +129,8 @@ struct Trial {
     differences: Vec<Difference>,
     /// The connections that have peers whom the test does not know.
     open: BTreeSet<String>,
+    /// Whether everyone was surveyed, so that a finding without a difference is false.
+    has_surveys: bool,
 }
 
 impl Trial {
@@ -134,7 +153,7 @@ impl Trial {
             }
         }
 
-        for (finding, subject) in claims.filter(|(it, _)| is_surveyed(it)) {
+        for (finding, subject) in claims.filter(|(it, _)| self.has_surveys && is_surveyed(it)) {
             let mut shown = self.differences.iter().filter(|it| it.is_stated_by(finding, subject));
             let is_true = match finding.is_uncertain {
                 true => shown.next().is_some() || self.open.contains(subject),
@@ -161,14 +180,10 @@ fn subject_of(connection: &Connection) -> String {
 }
 
 fn start(seed: u64, config: &Configuration) -> Cluster {
-    start_with(Origin::Edit, seed, config)
+    start_with(Arc::new(Daemon::new()), seed, config)
 }
 
-/// Starts a cluster whose changes all come from `origin`.
-fn start_with(origin: Origin, seed: u64, config: &Configuration) -> Cluster {
-    let mut daemon = Daemon::new();
-    daemon.origin = origin;
-    let daemon = Arc::new(daemon);
+fn start_with(daemon: Arc<Daemon>, seed: u64, config: &Configuration) -> Cluster {
     daemon.write_files(file::settings(config));
     let mut cluster = Cluster::start(seed, daemon, LEVEL, true, None).unwrap();
     cluster
@@ -239,7 +254,9 @@ fn survey(cluster: &mut Cluster, config: Configuration) -> Survey {
         let from = |region| visit(cluster, model(&config), hub::peer(&config, name, region, 0)?);
         visits.insert(name, [0, 1].map(from));
     }
-    Survey { config, visits }
+
+    let settings = cluster.state().settings();
+    Survey { config, revision: settings.generation(), stored: settings.active().clone(), visits }
 }
 
 /// Returns the differences in someone's login from a region, and in the flows that it allows.
@@ -439,135 +456,115 @@ fn preview(
     plan
 }
 
+/// Returns the differences between the last two `surveys` that a plan must state, whoever its author.
+fn differences(surveys: &[Survey]) -> Vec<Difference> {
+    let both = surveys.last_chunk::<2>().unwrap().each_ref();
+    let models = both.map(|it| model(&it.config));
+
+    let mut all = address_differences(models);
+    all.extend(server_differences(models));
+    all.extend(lapses::growth(both));
+    all.extend(lapses::revivals(surveys));
+    all.extend(mistakes::differences(models));
+    for name in both[0].visits.keys() {
+        all.extend((0..2).flat_map(|region| login_differences(both, name, region)));
+    }
+    all
+}
+
 fn run(seed: u64) -> Vec<Trial> {
-    let (mut draw, mut cluster) =
-        (Draw::new(seed, true), start_with(Origin::Reload, seed, &hub::hub()));
-    let mut before = survey(&mut cluster, hub::hub());
-    let (mut trials, mut passwords) = (Vec::new(), BTreeSet::new());
+    let (mut draw, daemon) = (Draw::new(seed), Arc::new(Daemon::new()));
+    let mut cluster = start_with(Arc::clone(&daemon), seed, &hub::hub());
+    let mut surveys = vec![survey(&mut cluster, hub::hub())];
+    let (mut trials, mut ledger) = (Vec::new(), Ledger::default());
 
     for number in 0..=CHANGES_PER_SEED {
-        let mut config = before.config.clone();
-        if number == CHANGES_PER_SEED {
-            mistakes::make(seed, &mut config);
-        }
-        while config == before.config {
-            hub::change(&mut draw, &mut config, &format!("c{number}"));
-        }
+        let old = &surveys.last().unwrap().config;
+        let (author, config) = match number {
+            CHANGES_PER_SEED => (Author::Reload, mistakes::make(seed, old.clone())),
+            _ => authors::draw_change(&mut draw, &surveys, &format!("c{number}")),
+        };
 
-        let plan = preview(&mut cluster, [&before.config, &config]).unwrap();
-        cluster.apply(&file::settings(&config)).unwrap();
+        daemon.set_request(author.request());
+        let plan = preview(&mut cluster, [old, &config]).unwrap();
+        cluster.apply_file(&file::settings(&config), author.request().file_id()).unwrap();
         cluster.await_review();
-        let after = survey(&mut cluster, config);
+        surveys.push(survey(&mut cluster, config));
 
-        let surveys = [&before, &after];
-        let models = surveys.map(|it| model(&it.config));
-        check_logins(&plan, surveys);
-        let mut differences = address_differences(models);
-        differences.extend(server_differences(models));
-        differences.extend(lapses::omissions(models));
-        differences.extend(lapses::growth(surveys));
-        differences.extend(mistakes::differences(models));
-        for name in before.visits.keys() {
-            differences.extend((0..2).flat_map(|region| login_differences(surveys, name, region)));
+        let both = surveys.last_chunk::<2>().unwrap().each_ref();
+        check_logins(&plan, both);
+        let mut differences = differences(&surveys);
+        differences.extend(ledger.record(&author, &surveys));
+        if author.writes_file() {
+            differences.extend(lapses::omissions(both.map(|it| model(&it.config))));
         }
 
-        let [old, new] = surveys.map(|it| {
-            it.config.users.iter().map(|it| (it.name, it.password)).collect::<BTreeSet<_>>()
-        });
-        for (name, _) in new.difference(&old).filter(|it| passwords.contains(*it)) {
-            differences.push(
-                Difference::new(
-                    &[FindingCode::CredentialRevived],
-                    format!("user.{name}"),
-                    String::new(),
-                )
-                .harmful(),
-            );
-        }
-        passwords.extend(old);
-
-        let [old, new] = surveys.map(|it| file::text(&it.config));
+        let [old, new] = both.map(|it| file::text(&it.config));
         let is_open = |it: &&Connection| it.has_pool && it.auth != Auth::Eap || it.name == SUPPLIER;
-        let open = before.config.connections.iter().filter(is_open);
+        let open = both[0].config.connections.iter().filter(is_open);
         trials.push(Trial {
-            description: format!("seed {seed}, change {number}\n--- before\n{old}--- after\n{new}"),
+            description: format!(
+                "seed {seed}, change {number}, {author:?}\n--- before\n{old}--- after\n{new}"
+            ),
             findings: plan.findings,
             differences,
             open: open.map(subject_of).collect(),
+            has_surveys: true,
         });
-        before = after;
     }
+
+    daemon.set_request(Author::Command.request());
+    trials.extend(slips::make(seed, &mut cluster, &surveys.last().unwrap().config));
     trials
 }
 
-static TRIALS: LazyLock<Vec<Trial>> = LazyLock::new(|| {
-    let first = crate::variable("HOLDFAST_FIRST_SEED").unwrap_or(1);
-    let changes = crate::variable("HOLDFAST_CONFIGURATIONS").unwrap_or(0).max(CHANGES);
-    (first..first + changes / CHANGES_PER_SEED).flat_map(run).collect()
-});
-
-#[test]
-fn plan_states_every_difference_that_a_change_makes_and_nothing_false() {
-    let faulty = TRIALS.iter().filter_map(|it| Some((it, it.check(&it.findings).err()?)));
+fn assert_plans_are_true(trials: &[Trial]) {
+    let faulty = trials.iter().filter_map(|it| Some((it, it.check(&it.findings).err()?)));
     let faulty: Vec<_> = faulty.collect();
     for (Trial { findings, differences, description, .. }, fault) in
         faulty.iter().take(crate::REPORTS_MAX)
     {
         println!("{fault}\n{findings:?}\n{differences:?}\n{description}");
     }
+    for (trial, fault) in &faulty {
+        println!("{}: {fault}", trial.description.lines().next().unwrap());
+    }
     assert!(faulty.is_empty(), "{} plans are wrong", faulty.len());
 }
 
-#[test]
-fn plan_checker_detects_each_kind_of_consequence_that_is_omitted_or_invented() {
+fn assert_omitted_and_invented_consequences_are_detected(trials: &[Trial]) {
+    let harmless = trials.iter().find(|it| it.has_surveys && it.differences.is_empty()).unwrap();
     for code in SURVEYED {
         let is_missed = |trial: &Trial| {
             let others: Vec<_> =
                 trial.findings.iter().filter(|it| it.code != code.name()).cloned().collect();
-            trial.check(&trial.findings).is_ok() && trial.check(&others).is_err()
+            trial.check(&others).is_err()
         };
-        assert!(TRIALS.iter().any(is_missed), "no trial needs {code:?}");
+        assert!(trials.iter().any(is_missed), "no trial needs {code:?}");
 
-        let mut all = TRIALS.iter().flat_map(|it| &it.findings);
+        let mut all = trials.iter().flat_map(|it| &it.findings);
         let invented = all.find(|it| it.code == code.name() && !it.is_uncertain).unwrap();
-        let harmless = TRIALS.iter().find(|it| it.differences.is_empty()).unwrap();
         assert!(harmless.check(std::slice::from_ref(invented)).is_err(), "{invented:?}");
     }
 }
 
+/// The trials take most of a minute and their checks almost no time, so one test makes all checks.
 #[test]
-fn plan_checker_detects_each_hazard_that_is_switched_off() {
-    let hazards = TRIALS.iter().flat_map(|it| &it.findings).filter(|it| it.is_hazard());
-    let met: BTreeSet<_> = hazards.map(|it| &*it.code).collect();
-    let expected = [
-        (FindingCode::LoginLost.name(), ""),
-        (FindingCode::AccessWidened.name(), "allows more"),
-        (FindingCode::AccessWidened.name(), "local_ts"),
-        (FindingCode::AccessWidened.name(), "OtherRoot"),
-        (FindingCode::AddressesTaken.name(), ""),
-        (FindingCode::AddressesMove.name(), ""),
-        (FindingCode::InsideAddressesTaken.name(), ""),
-        (FindingCode::CredentialRevived.name(), ""),
-        (FindingCode::RestrictionOmitted.name(), "local_ts"),
-        (FindingCode::RestrictionOmitted.name(), "disabled"),
-        (FindingCode::UsersDeleted.name(), ""),
-        (FindingCode::GroupUnused.name(), ""),
-        (FindingCode::TunnelUnrestricted.name(), ""),
-        (Check::DenyUnused.name(), ""),
-        (Check::OnlyDenyRules.name(), ""),
-        (Check::ConnectionShadowed.name(), ""),
-    ];
+fn plan_is_true_and_each_kind_of_consequence_and_each_hazard_is_needed() {
+    let first = crate::variable("HOLDFAST_FIRST_SEED").unwrap_or(1);
+    let changes = crate::variable("HOLDFAST_CONFIGURATIONS").unwrap_or(0).max(CHANGES);
+    let end = first + changes / CHANGES_PER_SEED;
+    let mut trials: Vec<_> = (first..end).flat_map(run).collect();
+    assert_plans_are_true(&trials);
 
-    let is_needed = |(code, words): &(&str, &str)| {
-        TRIALS.iter().any(|trial| {
-            let mut findings = trial.findings.clone();
-            let chosen =
-                findings.iter_mut().filter(|it| it.code == *code && it.what.contains(words));
-            chosen.for_each(|it| it.set_severity(Severity::Warning));
-            trial.check(&trial.findings).is_ok() && trial.check(&findings).is_err()
-        })
-    };
-    let all = expected.into_iter().chain(met.into_iter().map(|code| (code, "")));
-    let needless: Vec<_> = all.filter(|it| !is_needed(it)).collect();
-    assert_eq!(needless, [], "no trial needs these hazards");
+    for seed in end..end + SPARE_SEEDS {
+        if hazards::needless(&trials).is_empty() {
+            break;
+        }
+        trials.extend(run(seed));
+        assert_plans_are_true(&trials);
+    }
+    assert_eq!(hazards::needless(&trials), [], "no trial needs these hazards");
+    assert_eq!(hazards::underrated(&trials), [""; 0], "these codes are hazards");
+    assert_omitted_and_invented_consequences_are_detected(&trials);
 }

@@ -10,7 +10,7 @@ use crate::terms::{
     Range, Selectors, Tunnel,
 };
 use crate::{Counts, file, promises};
-use holdfast_cluster::level::LEVEL;
+use holdfast_cluster::level::{FLOOR, LEVEL};
 use holdfast_cluster::{Mutation, SettingMap};
 use std::sync::Arc;
 
@@ -33,18 +33,14 @@ pub(crate) fn run(
     counts: &mut Counts,
 ) -> Result<(), String> {
     // One cluster in five starts in the middle of an upgrade, and one in five without a member.
-    let level =
-        if seed % 5 == 3 { [9, 12, 16, 19, 17, 14, 15][(seed / 5 % 7) as usize] } else { LEVEL };
+    let level = if seed % 5 == 3 { FLOOR } else { LEVEL };
     let is_complete = seed % 5 != 1;
-    // Below level 15, the first EAP connection decides how everybody logs in.
-    let mut draw = Draw::new(seed, level >= 15);
-    // The members' files may use options that the cluster is not ready for.
-    let level_of_files = if draw.percent(50) { LEVEL } else { level };
+    let mut draw = Draw::new(seed);
     let mut daemon = Daemon::new();
     daemon.is_shared = matches!(seed % 5, 0 | 2);
     daemon.is_permissive = seed % 5 == 4;
     let daemon = Arc::new(daemon);
-    let (config, settings) = valid(&daemon, || Some(draw.configuration(level_of_files)));
+    let (config, settings) = valid(&daemon, || Some(draw.configuration()));
     daemon.write_files(settings);
     let cluster = Cluster::start(seed, Arc::clone(&daemon), level, is_complete, mutation)
         .map_err(|difference| format!("seed {seed}: {difference}"))?;
@@ -197,10 +193,8 @@ impl Run<'_> {
             self.history.push("the third member starts".to_owned());
             self.cluster.start_late_member()?;
         }
-        if self.level < LEVEL && (!self.cluster.has_revision() || self.draw.percent(5)) {
+        if self.level < LEVEL && self.draw.percent(5) {
             self.history.push(format!("upgrade from level {}", self.level));
-            // The model does not describe sessions whose groups were not recorded.
-            self.log_out_if(|run, _| run.level < 17)?;
             self.cluster.upgrade()?;
             // An upgrade withdraws nothing that an earlier change has replaced.
             (self.level, self.previous) = (LEVEL, self.config.clone());
@@ -214,17 +208,16 @@ impl Run<'_> {
 
     /// Changes the configuration, sometimes with a failover, and checks the open tunnels.
     fn change(&mut self) -> Result<(), String> {
-        // The model does not describe sessions whose logins were not recorded.
-        self.log_out_if(|run, _| run.level < 15)?;
         let mut narrowed = None;
         let (config, settings) = valid(&self.daemon, || {
             let mut config = self.config.clone();
             let narrows = !self.tunnels.is_empty() && self.draw.percent(35);
             narrowed = narrows.then(|| self.draw.one(&self.tunnels));
             match &narrowed {
-                Some(user) => self.draw.narrow(&mut config, &user.connection, self.level),
-                None => (0..self.draw.one(&[1, 1, 2, 3]))
-                    .for_each(|_| self.draw.change(&mut config, self.level)),
+                Some(user) => self.draw.narrow(&mut config, &user.connection),
+                None => {
+                    (0..self.draw.one(&[1, 1, 2, 3])).for_each(|_| self.draw.change(&mut config))
+                }
             }
             (config != self.config).then_some(config)
         });
@@ -447,8 +440,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Returns whether a login will get a prompt answer.
+    /// Returns whether a login will get a prompt answer that the model describes.
     fn can_log_in(&self, peer: &Peer) -> bool {
+        // The model does not say which PPKs a peer may use without needing them.
+        if peer.ppk.is_some() && self.model().login(peer).is_some_and(|it| it.ppk.is_none()) {
+            return false;
+        }
+
         match peer.proof {
             // The gateway would take the password for a local user's wrong one, and delay it.
             Proof::Radius(_) => self.model().offers(&Auth::Radius, peer.vip),

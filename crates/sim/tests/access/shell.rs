@@ -12,11 +12,11 @@ use holdfast_ike::testing::certificates;
 use holdfast_ike::{IkeSpi, RemoteAuth};
 use holdfast_member::{Addresses, Comparison, Judge, MemberConfig, SharedConfig, SuccessionPolicy};
 use holdfast_pki::{Credential, Trust};
-use holdfast_plan::{Judgement, Origin, Parsed};
+use holdfast_plan::{Judgement, Origin, Parsed, Request};
 use holdfast_sim::world::{Shell, traffic_of};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
-    PKCS_ED25519, SanType,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
+    DistinguishedName, DnType, IsCa, KeyIdMethod, KeyPair, PKCS_ED25519, SanType, date_time_ymd,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,6 +33,29 @@ pub(crate) struct Pki {
     /// The key and the DER certificates of each peer that has a certificate.
     pub(crate) peers: BTreeMap<&'static str, (Arc<Credential>, Vec<Vec<u8>>)>,
     pub(crate) gateway_ca: Arc<Trust>,
+    /// A current CRL of [`Ca::OtherRoot`], which revokes nothing.
+    pub(crate) other_crl: String,
+    pub(crate) spoiled: Spoiled,
+}
+
+/// The files that an operator may mistake for the certificate and the CRL of [`Ca::OtherRoot`].
+pub(crate) struct Spoiled {
+    pub(crate) expired_ca: String,
+    pub(crate) outdated_crl: String,
+    pub(crate) foreign_crl: String,
+}
+
+/// Returns an empty CRL that is valid until the year `until`.
+fn crl(issuer: &CertifiedIssuer<'_, KeyPair>, until: i32) -> String {
+    let parameters = CertificateRevocationListParams {
+        this_update: date_time_ymd(2019, 1, 1),
+        next_update: date_time_ymd(until, 1, 1),
+        crl_number: 1_u64.into(),
+        issuing_distribution_point: None,
+        revoked_certs: Vec::new(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    parameters.signed_by(issuer).unwrap().pem().unwrap()
 }
 
 impl Pki {
@@ -66,7 +89,16 @@ impl Pki {
             _ => None,
         });
         let (peers, gateway_ca) = (peers.collect(), certificates::trust(certificates::CA).unwrap());
-        Self { cas: cas.map(|it| it.pem()), peers, gateway_ca }
+
+        let ([root, _, other], mut expired) = (&cas, ca("other"));
+        expired.not_after = date_time_ymd(2020, 1, 1);
+        let spoiled = Spoiled {
+            expired_ca: expired.self_signed(other.key()).unwrap().pem(),
+            outdated_crl: crl(other, 2020),
+            foreign_crl: crl(root, 2120),
+        };
+        let other_crl = crl(other, 2120);
+        Self { cas: cas.map(|it| it.pem()), peers, gateway_ca, other_crl, spoiled }
     }
 
     pub(crate) fn pem(&self, ca: Ca) -> &str {
@@ -81,8 +113,8 @@ pub(crate) struct Daemon {
     pub(crate) is_shared: bool,
     /// Whether the configurations may let peers meet at the router, and hosts bypass source NAT.
     pub(crate) is_permissive: bool,
-    /// The source of the previewed changes.
-    pub(crate) origin: Origin,
+    /// The source and the intent of the previewed changes.
+    request: Mutex<Request>,
     document: Document,
     /// The settings in the members' files.
     file: OnceLock<(SettingMap, Traffic)>,
@@ -98,12 +130,16 @@ impl Daemon {
             document: Document::parse(LOCAL_SECTIONS, Path::new("/")).unwrap(),
             is_shared: false,
             is_permissive: false,
-            origin: Origin::Edit,
+            request: Mutex::new(Origin::Edit.into()),
             file: OnceLock::new(),
             latest: Mutex::default(),
             addresses: OnceLock::new(),
             conversations: Mutex::default(),
         }
+    }
+
+    pub(crate) fn set_request(&self, request: Request) {
+        *self.request.lock().unwrap() = request;
     }
 
     /// Parses cluster-wide settings, or returns the first problem.
@@ -196,7 +232,8 @@ impl Shell for Daemon {
         let both = [comparison.stored.active(), comparison.previewed];
         let configs = both.map(|it| self.document.config(it).unwrap());
         let parsed = [0, 1].map(|side| Parsed::new(both[side], &configs[side]).unwrap());
-        Some(Box::new(Judgement::new(self.origin.into(), comparison, parsed)))
+        let request = self.request.lock().unwrap().clone();
+        Some(Box::new(Judgement::new(request, comparison, parsed)))
     }
 
     fn answer(&self, ike: IkeSpi, question: &Question) -> Answer {

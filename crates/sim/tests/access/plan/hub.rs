@@ -155,6 +155,11 @@ pub(super) fn change(draw: &mut Draw, config: &mut Configuration, name: &str) {
     config.connections[1].auth = Auth::Certificate(cas.collect());
 }
 
+pub(super) fn user(draw: &mut Draw) -> User {
+    let (name, password) = (draw.one(&USERS), draw.one(&[0, 1]));
+    User { name, password, groups: draw.few(70, &GROUPS), account: Account::Open }
+}
+
 /// Adds, edits or removes a connection or a user.
 fn change_entry(draw: &mut Draw, config: &mut Configuration, name: &str) {
     let all = &mut config.connections;
@@ -201,12 +206,7 @@ fn change_entry(draw: &mut Draw, config: &mut Configuration, name: &str) {
         11 | 12 if all[place].has_pool => all[place].groups = groups,
         11 | 12 => drop(all[place].remote_ts.splice(1.., networks)),
         _ => {
-            let user = User {
-                name: draw.one(&USERS),
-                password: draw.one(&[0, 1]),
-                groups,
-                account: Account::Open,
-            };
+            let user = user(draw);
             config.users.retain(|it| it.name != user.name);
             if config.users.is_empty() || draw.percent(80) {
                 config.users.push(user);

@@ -1,10 +1,12 @@
-//! The access that grows because a file omits an option, or relies on a default that means "all".
+//! The access that grows because a file omits an option, because a default means "all", or because an
+//! old secret returns.
 
 use super::hub::{DATABASE, FLOWS};
 use super::{Difference, Survey, reaches, subject_of};
 use crate::model::Model;
-use crate::terms::{Account, Connection, Range};
+use crate::terms::{Account, Auth, Connection, Range};
 use holdfast_api::FindingCode;
+use std::collections::BTreeSet;
 
 /// Returns the restrictions that the file no longer has.
 pub(super) fn omissions([before, after]: [Model<'_>; 2]) -> Vec<Difference> {
@@ -70,6 +72,29 @@ pub(super) fn growth(surveys: [&Survey; 2]) -> Vec<Difference> {
         all.push(widened(format!("connection.{connection}"), "OtherRoot"));
     }
     all
+}
+
+/// Returns the passwords and keys that the last of the `surveys` has brought back.
+pub(super) fn revivals(surveys: &[Survey]) -> Vec<Difference> {
+    let secrets = |Survey { config, .. }: &Survey| {
+        let users = config.users.iter();
+        let passwords = users.map(|it| (format!("user.{}", it.name), it.password.to_string()));
+        let keys = config.connections.iter().filter_map(|it| match it.auth {
+            Auth::Psk(key) => Some((subject_of(it), key.to_owned())),
+            _ => None,
+        });
+        passwords.chain(keys).collect::<BTreeSet<_>>()
+    };
+
+    let (earlier, both) = surveys.split_last_chunk::<2>().unwrap();
+    let [old, new] = both.each_ref().map(secrets);
+    let known: BTreeSet<_> = earlier.iter().flat_map(secrets).collect();
+
+    let revived = new.difference(&old).filter(|it| known.contains(*it));
+    let difference = |(subject, _): &(String, _)| {
+        Difference::new(&[FindingCode::CredentialRevived], subject.clone(), String::new()).harmful()
+    };
+    revived.map(difference).collect()
 }
 
 fn kept_connections(

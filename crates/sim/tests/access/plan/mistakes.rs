@@ -12,7 +12,7 @@ const DENY_WEB: Rule = Rule { is_deny: true, ..ALLOW_WEB };
 const WEB_FLOW: usize = 1;
 
 /// Makes the mistake with which the changes of a seed end.
-pub(super) fn make(seed: u64, config: &mut Configuration) {
+pub(super) fn make(seed: u64, mut config: Configuration) -> Configuration {
     let partner = |name, allow| Connection { allow, ..for_partner(name, 2, &[]) };
     let all = &mut config.connections;
     match seed % 6 {
@@ -26,6 +26,7 @@ pub(super) fn make(seed: u64, config: &mut Configuration) {
             all.push(Connection { metric: 1, ..partner("backup", None) });
         }
     }
+    config
 }
 
 pub(super) fn differences(models: [Model<'_>; 2]) -> Vec<Difference> {
