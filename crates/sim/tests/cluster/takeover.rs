@@ -534,3 +534,24 @@ fn another_hosts_gratuitous_arps_for_the_cluster_vip_stop_traffic_for_at_most_a_
         assert_invariants(&mut world);
     }
 }
+
+#[test]
+fn exempt_sa_that_is_never_rekeyed_sends_new_numbers_under_each_successor() {
+    let mut world = connected(exempt());
+    world.run_for_ms(500);
+    world.peers_mut()[0].set_ignoring_requests(true);
+    let client = world.peers()[0].client();
+
+    for _ in 0..2 {
+        let id = owner(&world);
+        world.kill(id);
+        run_until_replaced(&mut world, id);
+        world.restart(id, false).unwrap();
+
+        for _ in 0..30 {
+            world.send_from_target(0, client);
+            world.run_for_ms(10);
+        }
+    }
+    assert_eq!(world.final_violations(), []);
+}
