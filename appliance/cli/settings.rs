@@ -50,13 +50,13 @@ pub(super) struct ChangeOptions {
     keep_connected: bool,
 }
 
-/// The options of a change that may withdraw a password or a pre-shared key.
+/// The options of a change that may withdraw a credential.
 #[derive(Debug, Args)]
 pub(super) struct WithdrawalOptions {
-    /// Keep peers connected even if the change withdraws their password or pre-shared key. They stay
-    /// until they next log in, or until you run `holdfast sa close`.
+    /// Keep peers connected even if the change withdraws their password, pre-shared key, PPK or CA.
+    /// They stay until they next log in, or until you run `holdfast sa close`.
     #[arg(long)]
-    keep_connected: bool,
+    pub(super) keep_connected: bool,
 }
 
 impl WithdrawalOptions {

@@ -85,6 +85,15 @@ pub type Edits = Vec<(String, Option<SecretBytes>)>;
 /// A set of names of cluster-wide configuration settings.
 pub type Names = BTreeSet<String>;
 
+/// The dry run of a reload.
+#[derive(Debug, Clone, Copy)]
+pub struct FilePreview {
+    /// The ID of the operator's request.
+    pub id: u64,
+    /// Whether the reload would keep the peers connected whose credentials it withdraws.
+    pub keep_connected: bool,
+}
+
 /// A task for the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub enum Task {
@@ -95,8 +104,8 @@ pub enum Task {
     PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
-    /// Find the edits that a reload would apply, for the dry run with this request ID.
-    PreviewFile(u64),
+    /// Find the edits that a reload would apply, for a dry run.
+    PreviewFile(FilePreview),
     /// A notice that the cluster has applied the edits found in this version of the member's
     /// configuration file.
     FileApplied(Version),
@@ -124,8 +133,8 @@ pub enum TaskResult {
     File(Result<Findings, String>),
     /// The problems found in the active configuration, for `status`.
     Faults(Faults),
-    /// The edits that a reload would apply, for the dry run with this request ID.
-    FilePreview(u64, Result<Findings, String>),
+    /// The edits that a reload would apply, for a dry run.
+    FilePreview(FilePreview, Result<Findings, String>),
     /// The EAP-TLS connections and the certificates of the active configuration.
     Tls(Vec<Connection>, Vec<Arc<Credential>>),
 }
@@ -288,7 +297,7 @@ impl SettingsReader {
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
             Task::Read(purpose, ..) => Some(TaskResult::Read(purpose, Err(why))),
-            Task::PreviewFile(id) => Some(TaskResult::FilePreview(id, Err(why))),
+            Task::PreviewFile(request) => Some(TaskResult::FilePreview(request, Err(why))),
             Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
             Task::FileApplied(_) => None,
@@ -352,7 +361,7 @@ struct FileWatcher {
 enum FileTask {
     Follow(SettingMap),
     FindEdits(Removals),
-    Preview(u64),
+    Preview(FilePreview),
     Applied(Version),
 }
 
@@ -406,8 +415,8 @@ impl Parser {
                     pass_on(FileTask::FindEdits(allowed));
                     continue;
                 }
-                Task::PreviewFile(id) => {
-                    pass_on(FileTask::Preview(id));
+                Task::PreviewFile(request) => {
+                    pass_on(FileTask::Preview(request));
                     continue;
                 }
                 Task::FileApplied(version) => {
@@ -533,11 +542,11 @@ impl FileWatcher {
                 FileTask::FindEdits(allowed) => {
                     send(TaskResult::File(self.follow_edits(&mut applied, &allowed)));
                 }
-                FileTask::Preview(id) => {
+                FileTask::Preview(request) => {
                     let findings = self.load().and_then(|file| {
                         find_file_edits(&self, &file, &mut applied, &Removals::All)
                     });
-                    send(TaskResult::FilePreview(id, findings));
+                    send(TaskResult::FilePreview(request, findings));
                 }
                 FileTask::Applied(Version { settings, held }) => {
                     note(applied.mark_applied(&settings, self.in_force.as_ref(), &held));

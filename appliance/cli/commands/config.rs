@@ -115,6 +115,8 @@ pub(super) enum ConfigCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
+        withdrawal: WithdrawalOptions,
+        #[command(flatten)]
         trial: ChangeOptions,
     },
     /// Undo one revision, and keep the changes that were made after it.
@@ -128,6 +130,8 @@ pub(super) enum ConfigCommand {
         /// Also restore a previous common address, and an expired or replaced gateway certificate.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        withdrawal: WithdrawalOptions,
         #[command(flatten)]
         trial: ChangeOptions,
     },
@@ -275,10 +279,12 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
             let done = send_change(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
             Answer::new(escape(&done.text), &done)
         }
-        ConfigCommand::Rollback { revision, force, trial } => {
-            roll_back(shards, revision, force, &trial)
+        ConfigCommand::Rollback { revision, force, withdrawal, trial } => {
+            roll_back(shards, revision, force, &withdrawal.added_to(&trial))
         }
-        ConfigCommand::Revert { revision, force, trial } => revert(shards, revision, force, &trial),
+        ConfigCommand::Revert { revision, force, withdrawal, trial } => {
+            revert(shards, revision, force, &withdrawal.added_to(&trial))
+        }
     }
 }
 

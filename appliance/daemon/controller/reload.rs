@@ -15,7 +15,9 @@ use crate::common::plural::counted;
 use crate::config::shared::{needs_restart, shown_name};
 use crate::daemon::api::audit::CONFIG_CHANGE;
 use crate::daemon::api::refusal;
-use crate::daemon::settings::{Faults, Findings, Job, Names, Removals, Review, Task, Version};
+use crate::daemon::settings::{
+    Faults, FilePreview, Findings, Job, Names, Removals, Review, Task, Version,
+};
 use holdfast_api::{
     Consent, Done, Failure, FailureCode, FailureKind, Problem, ResponseKind, SettingsPlan,
 };
@@ -74,6 +76,7 @@ struct Waiter {
     deadline: Nanos,
     /// The hazards that the edits may have, or `None` from a client that does not show the plan.
     consent: Option<Consent>,
+    keep_connected: bool,
     /// Whether the member began to read its configuration file after this reload request arrived.
     is_served: bool,
 }
@@ -113,6 +116,8 @@ pub(super) struct FileEdits {
     pub(super) contested: Option<Problem>,
     /// The consent of the last reload. It also applies to retries, for which nobody may be waiting.
     consent: Option<Consent>,
+    /// Whether all operators of the last reload gave `--keep-connected`. It also applies to retries.
+    keep_connected: bool,
 }
 
 impl FileEdits {
@@ -137,13 +142,14 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's configuration file, for the operator's request with this ID and consent or,
-    /// if that is `None`, for SIGHUP.
-    pub(super) fn reload_file(&mut self, request: Option<(u64, Option<Consent>)>) {
+    /// Rereads the member's configuration file, for the operator's request with this ID, consent and
+    /// `--keep-connected` or, if that is `None`, for SIGHUP.
+    pub(super) fn reload_file(&mut self, request: Option<(u64, Option<Consent>, bool)>) {
         let deadline = clock::now().plus_ms(RELOAD_TIMEOUT_MS);
-        let waiter = request.map(|(request_id, consent)| Waiter {
+        let waiter = request.map(|(request_id, consent, keep_connected)| Waiter {
             request_id,
             consent,
+            keep_connected,
             deadline,
             is_served: false,
         });
@@ -196,6 +202,8 @@ impl Controller {
             edits.waiters.iter_mut().for_each(|waiter| waiter.is_served = true);
             edits.consent =
                 edits.waiters.iter().filter_map(|it| it.consent.clone()).reduce(in_common);
+            edits.keep_connected =
+                !edits.waiters.is_empty() && edits.waiters.iter().all(|it| it.keep_connected);
             Removals::All
         } else {
             Removals::Only(edits.reloaded.clone().unwrap_or_default())
@@ -233,8 +241,12 @@ impl Controller {
         Err("addresses.common is this machine's own address, as before the cluster grew; copy [addresses] from `holdfast config show`".to_owned())
     }
 
-    /// Asks for the plan of the file's edits, for the dry run with the request ID `id`.
-    pub(super) fn preview_file_edits(&mut self, id: u64, findings: Result<Findings, String>) {
+    /// Asks for the plan of the file's edits, for a dry run.
+    pub(super) fn preview_file_edits(
+        &mut self,
+        FilePreview { id, keep_connected }: FilePreview,
+        findings: Result<Findings, String>,
+    ) {
         let mut findings = match findings.and_then(|it| self.keep_floating(it)) {
             Ok(findings) => findings,
             Err(why) => {
@@ -247,8 +259,11 @@ impl Controller {
         let edits = RequestedSettings::Some(std::mem::take(&mut findings.edits));
         self.parts.storage.discard(Discarded::new("a file's settings", findings));
 
-        let request =
-            SettingsRequest { is_plan: true, ..SettingsRequest::new(edits, String::new()) };
+        let request = SettingsRequest {
+            is_plan: true,
+            spares_users: keep_connected,
+            ..SettingsRequest::new(edits, String::new())
+        };
         let settings = Arc::clone(self.parts.member.state().settings());
         let review = Review { request: Origin::Reload.into(), ..Review::default() };
         self.translate(id, Job::Prepare(request, Box::new(review), settings));
@@ -292,7 +307,10 @@ impl Controller {
         let caller = waiters.find_map(|waiter| server.caller_of_request(waiter.request_id));
         let record = AuditRecord::new(caller, CONFIG_CHANGE, serde_json::json!({ "note": note }));
         server.audit.begin(clock::now(), FILE_EDITS_REQUEST, record);
-        let request = SettingsRequest::new(RequestedSettings::Some(edits), note);
+        let request = SettingsRequest {
+            spares_users: self.file_edits.keep_connected,
+            ..SettingsRequest::new(RequestedSettings::Some(edits), note)
+        };
         let consent = self.file_edits.consent.clone();
         let review = Review {
             shows_plan: consent.is_some(),

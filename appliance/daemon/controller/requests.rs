@@ -6,7 +6,7 @@ use crate::common::audit::AuditResult;
 use crate::common::clock;
 use crate::common::transport::Refusal;
 use crate::daemon::api::{Context, parse_capture, reply};
-use crate::daemon::settings::{ChangeBody, Job, Task};
+use crate::daemon::settings::{ChangeBody, FilePreview, Job, Task};
 use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service, SettingsPlan};
 use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
@@ -31,12 +31,16 @@ impl Controller {
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::ChangeSettings(change) => self.change_settings(id, change),
-                RequestKind::ReloadSettings(_) => self.reload_file(Some((id, None))),
+                RequestKind::ReloadSettings(_) => self.reload_file(Some((id, None, false))),
                 RequestKind::ReloadFile(request) if request.plan => {
-                    self.parts.settings.submit(Task::PreviewFile(id))
+                    self.parts.settings.submit(Task::PreviewFile(FilePreview {
+                        id,
+                        keep_connected: request.keep_connected,
+                    }))
                 }
                 RequestKind::ReloadFile(request) => {
-                    self.reload_file(Some((id, Some(request.consent.unwrap_or_default()))))
+                    let consent = request.consent.unwrap_or_default();
+                    self.reload_file(Some((id, Some(consent), request.keep_connected)))
                 }
                 RequestKind::CheckSettings(request) => {
                     let settings = Arc::clone(self.parts.member.state().settings());

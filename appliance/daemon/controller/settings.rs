@@ -58,8 +58,8 @@ impl Controller {
                 self.handle_findings(findings);
                 return Ok(());
             }
-            TaskResult::FilePreview(id, findings) => {
-                self.preview_file_edits(id, findings);
+            TaskResult::FilePreview(request, findings) => {
+                self.preview_file_edits(request, findings);
                 return Ok(());
             }
             TaskResult::Tls(connections, credentials) => {

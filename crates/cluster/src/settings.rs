@@ -170,7 +170,7 @@ pub struct ChangeMetadata {
     /// needs no confirmation. With [`Self::UNTIL_CONFIRMED`] it awaits confirmation but is never
     /// rolled back automatically.
     pub confirm_within_s: u32,
-    /// Whether users stay connected even if the configuration change revokes their credentials.
+    /// Whether peers stay connected even if the configuration change revokes their credentials.
     pub keep_connected: bool,
     /// Whether the replicated state records which earlier unconfirmed revisions are rolled back
     /// with this configuration change, and whose logins it revokes. Only old log entries lack it.
@@ -234,6 +234,7 @@ struct Outcome {
     /// The users whose logins are revoked after the configuration change, unless the operator chose
     /// to keep changed users connected.
     revocations: Revocations,
+    kept_credentials: SettingMap,
     amended: Amended,
 }
 
@@ -241,7 +242,14 @@ impl Outcome {
     /// Returns the unchanged configuration `before`, as the starting point for applying edits.
     fn of(before: &Settings) -> Self {
         let (active, revocations) = (before.active.clone(), before.revocations.clone());
-        Self { active, undo: Undo::new(), revocations, amended: Amended::default() }
+        let kept_credentials = before.kept_credentials.clone();
+        Self {
+            active,
+            undo: Undo::new(),
+            revocations,
+            kept_credentials,
+            amended: Amended::default(),
+        }
     }
 
     /// Applies one edit to the pending configuration, replacing any earlier edit of the same
@@ -253,6 +261,9 @@ impl Outcome {
 
         let original = self.amended.active.get(name).or_else(|| before.active.get(name));
         self.active.set(name, to.cloned());
+        if to.is_none() {
+            self.kept_credentials.remove(name);
+        }
         self.undo.set(name, (original != to).then(|| original.cloned()));
         if let Some((user, original)) = name.strip_prefix(USER).zip(original) {
             let revision = match to.is_some_and(|it| it.has_login_of(original)) {
@@ -299,6 +310,7 @@ pub struct Settings {
     /// together with it.
     earlier_trial: Option<EarlierTrial>,
     revocations: Revocations,
+    kept_credentials: SettingMap,
     rollback: PreparedRollback,
 }
 
@@ -428,6 +440,13 @@ impl Settings {
         self.is_login_revoked(&key_holder(setting), login)
     }
 
+    /// Returns the CAs and PPKs that were withdrawn with `--keep-connected`, under the name of each
+    /// connection's setting. Only the members interpret these values.
+    #[must_use]
+    pub const fn kept_credentials(&self) -> &SettingMap {
+        &self.kept_credentials
+    }
+
     /// Returns whether any logins were ever revoked.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
@@ -532,7 +551,13 @@ impl Settings {
         // These add nothing while they are empty, so that earlier releases compute the same digest.
         let trial = self.earlier_trial.iter();
         let trial = trial.map(|it| Mixer::new(it.first).word(of(it.undo.totals())).end());
-        let mixer = parts.into_iter().chain(trial).fold(Mixer::new(self.generation), Mixer::word);
+        let kept = &self.kept_credentials;
+        let kept = (!kept.is_empty()).then(|| of(kept.totals()));
+        let mixer = parts
+            .into_iter()
+            .chain(trial)
+            .chain(kept)
+            .fold(Mixer::new(self.generation), Mixer::word);
         self.revocations.mix_into(mixer).end()
     }
 
@@ -668,7 +693,7 @@ impl Settings {
 
     /// Makes the edited settings in `outcome` the next revision of the cluster-wide configuration.
     fn adopt(&mut self, outcome: Outcome, mut metadata: ChangeMetadata, most: &SettingsLimits) {
-        let Outcome { active, undo, revocations, amended } = outcome;
+        let Outcome { active, undo, revocations, kept_credentials, amended } = outcome;
         let mut trial = self.trial_extended_by(&metadata);
         if let Some(trial) = trial.as_mut().filter(|_| metadata.keeps_trial) {
             metadata.confirm_within_s = self.on_trial_s().unwrap_or_default();
@@ -687,6 +712,7 @@ impl Settings {
         self.earlier_trial = trial;
         self.rollback = PreparedRollback::default();
         self.active = active;
+        self.kept_credentials = kept_credentials;
         self.generation = self.generation.saturating_add(1);
         self.is_on_trial = metadata.confirm_within_s > 0;
         if metadata.is_tracked && !metadata.keep_connected {

@@ -1,15 +1,15 @@
 //! Reads the post-quantum pre-shared key (PPK, RFC 8784) of a `[[connection]]`.
 
 use super::Problems;
-use super::psk_formats::{from_base64, from_hex, unquoted};
+use super::psk_formats::unquoted;
 use super::read::{At, Section, flag, text};
 use super::sections::Origin;
 use super::users::optional_line;
 use crate::Check;
-use holdfast_crypto::SecretBytes;
 use holdfast_ike::Ppk;
 use holdfast_member::Connection;
 use holdfast_options::daemon::connection as options;
+use holdfast_options::key_text::decode_ppk;
 use std::collections::BTreeMap;
 
 /// The length that RFC 8784 section 6 recommends, because a quantum computer halves its strength.
@@ -34,7 +34,7 @@ pub(super) fn read(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Ppk> {
         problems.add(s.offset(), what, "set ppk or ppk_file");
     }
     let At { value: line, offset } = line?;
-    let Some(key) = decode(&line) else {
+    let Some(key) = decode_ppk(&line) else {
         let what = "the PPK is not valid hexadecimal after 0x, or base64 after 0s";
         problems.add(offset, what, "correct the key");
         return None;
@@ -57,17 +57,7 @@ pub(super) fn read(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Ppk> {
             "create one with `echo 0x$(openssl rand -hex 32)`",
         );
     }
-    Some(Ppk { id: id?.value, key, is_required })
-}
-
-/// Decodes a key as strongSwan does. Unlike a PSK, a PPK has only one reading, because every
-/// further one would cost a signature check.
-fn decode(line: &str) -> Option<SecretBytes> {
-    match line.trim().split_at_checked(2) {
-        Some(("0x" | "0X", digits)) => Some(from_hex(digits)?.as_slice().into()),
-        Some(("0s" | "0S", digits)) => Some(from_base64(digits)?.as_slice().into()),
-        _ => Some(line.as_bytes().into()),
-    }
+    Some(Ppk { id: id?.value, key: key.as_slice().into(), is_required })
 }
 
 /// Reports an ID that stands for several keys, because the ID alone selects a peer's PPK.

@@ -67,7 +67,8 @@ fn read_key(
     let bytes = s.optional(as_hex, |value| {
         let bytes = Zeroizing::new(text(value)?);
         let readings = psk_formats::of_file(
-            &psk_formats::from_hex(&bytes).ok_or("must be a string of hexadecimal digits")?,
+            &holdfast_options::key_text::from_hex(&bytes)
+                .ok_or("must be a string of hexadecimal digits")?,
         );
         if readings.psk.is_empty() {
             return Err("encodes a key that contains only whitespace".to_owned());

@@ -15,10 +15,9 @@
 //! and none is empty. No warning contains any part of the key.
 
 use crate::encoding::{Encoding, is_invisible, to_utf8};
-use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
-use base64::{Engine, alphabet};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::OtherKey;
+use holdfast_options::key_text::{from_base64, from_hex};
 use zeroize::Zeroizing;
 
 /// The maximum number of decodings of one configured pre-shared key (literal, hexadecimal, base64
@@ -226,28 +225,6 @@ pub(super) fn unquoted(text: &str) -> Option<&str> {
             | ('‘' | '‚' | '’', '’' | '‘')
     );
     (pair && !inner.as_str().is_empty()).then_some(inner.as_str())
-}
-
-/// Decodes hexadecimal digits, ignoring common separators.
-pub(super) fn from_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
-    let mut digits = Zeroizing::new(Vec::with_capacity(text.len() + 1));
-    digits.extend(text.bytes().filter(|c| !b":_ -".contains(c)));
-    // With an odd number of digits, the first digit is a byte of its own, as in other programs.
-    if digits.len() % 2 == 1 {
-        digits.insert(0, b'0');
-    }
-    let mut bytes = Zeroizing::new(vec![0; digits.len() / 2]);
-    hex::decode_to_slice(&*digits, &mut bytes).ok()?;
-    Some(bytes).filter(|all| !all.is_empty())
-}
-
-/// Decodes base64 (RFC 4648 section 4), with or without padding.
-pub(super) fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
-    const LENIENT: GeneralPurpose =
-        GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
-    let mut bytes = Zeroizing::new(Vec::new());
-    LENIENT.decode_vec(text.trim_end_matches('='), &mut bytes).ok()?;
-    Some(bytes).filter(|all| !all.is_empty())
 }
 
 /// Decodes a key with the prefix `0x` or `0s` as other IKE daemons do: they drop an incomplete last

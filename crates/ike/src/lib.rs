@@ -118,6 +118,7 @@ pub use policy::access::{
     AccessPolicy, Admission, Forecast, Groups, LoginChange, Overlap, Party, Ppk, Verdict,
     alternatives_of_restricted, normal_group, shadowed_connections,
 };
+pub use policy::access::{CredentialId, ppk_credential};
 pub use policy::adaptation::{Outlook, Terms};
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
 pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};

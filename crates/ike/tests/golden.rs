@@ -185,8 +185,8 @@ impl EarlyRecord {
         });
 
         running.swap_connections(&mut PreparedConnections::new(changed.connections));
-        let verdict = running.review(self.spi);
-        assert_eq!(verdict == Verdict::Ends, later.review(self.spi) == Verdict::Ends);
+        let verdict = running.review(self.spi, &[]);
+        assert_eq!(verdict == Verdict::Ends, later.review(self.spi, &[]) == Verdict::Ends);
         verdict
     }
 

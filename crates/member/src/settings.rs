@@ -27,6 +27,7 @@ mod effects;
 pub(crate) mod hashes;
 pub(crate) mod history;
 pub(crate) mod judge;
+mod kept;
 mod keys;
 pub(crate) mod logins;
 mod plan;

@@ -22,6 +22,7 @@ pub mod agent;
 mod aliases;
 pub mod daemon;
 mod declaration;
+pub mod key_text;
 pub mod reach;
 mod setting_name;
 pub mod stored;

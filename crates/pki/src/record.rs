@@ -24,7 +24,7 @@ const SERIAL_LEN_MAX: usize = 32;
 const SUBJECT_LEN_MAX: usize = 2_048;
 
 /// The truncated SHA-256 of a SubjectPublicKeyInfo.
-pub(crate) type KeyHash = [u8; 16];
+pub type KeyHash = [u8; 16];
 
 /// Returns the first `N` bytes of the SHA-256 of `bytes`.
 pub(crate) fn short_hash<const N: usize>(bytes: &[u8]) -> [u8; N] {
@@ -130,6 +130,11 @@ impl CertificatePath {
             lower = upper;
         }
         Self { links, subject: None, holder: None }
+    }
+
+    /// Returns the keys of the CAs above the peer's certificate.
+    pub fn issuers(&self) -> impl Iterator<Item = &KeyHash> {
+        self.links.iter().map(|link| &link.issuer)
     }
 
     /// Returns the names in the peer's certificate and the expiry of the certificate path, or

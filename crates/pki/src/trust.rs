@@ -194,6 +194,15 @@ impl Trust {
             || self.store.crls_except(is_other_root).any(|crl| !crl.revoked.is_empty())
     }
 
+    /// Returns whether a CRL lists any certificate of a previously verified path.
+    #[must_use]
+    pub fn revokes(&self, path: &CertificatePath) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.revokes(path);
+        }
+        path.links.iter().any(|link| self.store.lists(link))
+    }
+
     /// Returns, for each trusted CA, the path that a certificate from that CA would have. The paths
     /// are not verified, and only serve to preview a configuration.
     pub fn sample_paths(&self) -> impl Iterator<Item = CertificatePath> {
@@ -489,6 +498,13 @@ pub fn to_pem(der: &[u8]) -> String {
     let mut pem = String::new();
     crate::formats::write_pem(&mut pem, "CERTIFICATE", "", der);
     pem
+}
+
+/// Returns the keys of the certificates in a PEM text, as [`CertificatePath::issuers`] names them. A
+/// malformed text has none.
+#[must_use]
+pub fn keys_of_certificates(pem: &[u8]) -> Vec<KeyHash> {
+    read_certificates(pem).unwrap_or_default().iter().map(|it| it.key_hash).collect()
 }
 
 /// Returns whether the bytes look like DER rather than text: they start with a SEQUENCE tag.

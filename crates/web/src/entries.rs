@@ -52,7 +52,7 @@ fn routes_of(list: &'static Section) -> [Route; 6] {
         if !is_users && list.name != daemon::connection::SECTION.name {
             return route;
         }
-        let description = "Leaves peers connected although their password or key is withdrawn.";
+        let description = "Leaves peers connected although their password, key or CA is withdrawn.";
         route.with_parameter("keep_connected", "boolean", description)
     };
     let entries = json!({ "type": "array", "items": named(&entry) });

@@ -6,7 +6,7 @@ use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::consent::ConsentOptions;
 use crate::cli::render::escape;
 use crate::cli::request::{call, unexpected_response};
-use crate::cli::settings::{format_plan, report_dry_run, send_change};
+use crate::cli::settings::{WithdrawalOptions, format_plan, report_dry_run, send_change};
 use crate::config::{Config, SOCKET_DEFAULT};
 use clap::Args;
 use holdfast_api::{ReloadFile, RequestKind, ResponseKind, TakeCertificates};
@@ -19,6 +19,8 @@ pub(in crate::cli) struct ReloadArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    withdrawal: WithdrawalOptions,
+    #[command(flatten)]
     consent: ConsentOptions,
 }
 
@@ -26,10 +28,13 @@ pub(in crate::cli) struct ReloadArguments {
 /// member refuses either.
 pub(super) fn run(
     socket: &Path,
-    ReloadArguments { dry_run, consent }: &ReloadArguments,
+    ReloadArguments { dry_run, withdrawal, consent }: &ReloadArguments,
 ) -> Outcome {
-    let request =
-        RequestKind::ReloadFile(ReloadFile { plan: *dry_run, consent: Some(consent.to_api()) });
+    let request = RequestKind::ReloadFile(ReloadFile {
+        plan: *dry_run,
+        consent: Some(consent.to_api()),
+        keep_connected: withdrawal.keep_connected,
+    });
     if *dry_run {
         let ResponseKind::SettingsPlan(plan) = call(socket, request)? else {
             return Err(unexpected_response());

@@ -11,7 +11,7 @@ use crate::cli::entries::{edit_request, entries_of, texts};
 use crate::cli::render::escape;
 use crate::cli::request::unexpected_response;
 use crate::cli::settings::{
-    ChangeOptions, as_map, change, fetch, generate_password, preview, read_input,
+    ChangeOptions, WithdrawalOptions, as_map, change, fetch, generate_password, preview, read_input,
 };
 use crate::common::durable::sync_dir;
 use crate::common::joining::machine::directory;
@@ -59,6 +59,8 @@ pub(in crate::cli) struct ImportArguments {
     #[arg(long, value_name = "NAME", requires = "profile")]
     connection: Option<String>,
     #[command(flatten)]
+    withdrawal: WithdrawalOptions,
+    #[command(flatten)]
     options: ChangeOptions,
 }
 
@@ -97,7 +99,8 @@ impl ImportArguments {
         }
 
         let request = edit_request(settings.revision, settings_of(&users));
-        let outcome = change(socket, request, &self.options, "import users");
+        let outcome =
+            change(socket, request, &self.withdrawal.added_to(&self.options), "import users");
         let (mut answer, files) = files.settle(outcome).map_err(|it| self.with_line(it, &users))?;
 
         let kept = users

@@ -122,6 +122,9 @@ pub struct ReloadFile {
     /// The hazards that the edits may have.
     #[prost(message, optional, tag = "2")]
     pub consent: ::core::option::Option<Consent>,
+    /// Whether peers stay connected although the edits withdraw their credentials.
+    #[prost(bool, tag = "3")]
+    pub keep_connected: bool,
 }
 /// A request to check the running configuration.
 #[derive(Eq)]

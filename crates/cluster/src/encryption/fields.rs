@@ -106,7 +106,8 @@ fn of_settings(settings: &mut wire::Settings) -> impl Iterator<Item = Field<'_>>
     let changes = settings.proposal.iter_mut().chain(&mut settings.revisions);
     let trial = settings.earlier_trial.iter_mut().flat_map(|trial| &mut trial.undo);
     let edits = changes.flat_map(|change| &mut change.edits);
-    settings.active.iter_mut().chain(edits).chain(trial).map(Field::Setting)
+    let kept = &mut settings.kept_credentials;
+    settings.active.iter_mut().chain(kept).chain(edits).chain(trial).map(Field::Setting)
 }
 
 fn of_snapshot(snapshot: &mut wire::Snapshot) -> impl Iterator<Item = Field<'_>> {

@@ -150,6 +150,9 @@ pub struct Settings {
     /// The users whose logins a configuration change revoked. Written from level 14 on.
     #[prost(message, repeated, tag = "131")]
     pub revocations: ::prost::alloc::vec::Vec<Revocation>,
+    /// The withdrawn CAs and PPKs whose sessions stay, by connection. Written from level 36 on.
+    #[prost(message, repeated, tag = "132")]
+    pub kept_credentials: ::prost::alloc::vec::Vec<Setting>,
 }
 /// The unconfirmed revisions before the latest one, which are rolled back together with it.
 #[derive(Eq)]

@@ -25,6 +25,9 @@ pub enum Amendment {
     /// Like [`Self::WithdrawnKey`], but the previous key stays valid. Only the rollback of a trial then
     /// withdraws a key, namely the new one.
     RotatedKey,
+    /// The connection's entry in [`Settings::kept_credentials`]. It is written from feature level
+    /// [`crate::level::SAFE_DEFAULTS`] on.
+    KeptCredentials,
 }
 
 impl Amendment {
@@ -37,6 +40,7 @@ impl Amendment {
             Self::Trial => format!("@trial/{name}"),
             Self::WithdrawnKey => format!("@key/{name}"),
             Self::RotatedKey => format!("@rotated/{name}"),
+            Self::KeptCredentials => format!("@kept/{name}"),
         };
         SettingEdit { name, to }
     }
@@ -49,6 +53,7 @@ impl Amendment {
             "trial" => Self::Trial,
             "key" => Self::WithdrawnKey,
             "rotated" => Self::RotatedKey,
+            "kept" => Self::KeptCredentials,
             number => Self::Before(number.parse().ok()?),
         };
         Some((amendment, name))
@@ -109,6 +114,7 @@ impl Outcome {
             (Amendment::Trial, to) => _ = amended.trial.insert(name, to),
             (Amendment::WithdrawnKey, _) => self.record_key(before, key_holder(&name)),
             (Amendment::RotatedKey, _) => self.record_key(before, rotation(&name)),
+            (Amendment::KeptCredentials, to) => _ = self.kept_credentials.set(&name, to),
         }
     }
 }

@@ -104,7 +104,7 @@ impl Settings {
             metadata: Some(metadata_to_wire(&proposal.metadata)),
             number: proposal.number.unwrap_or(0),
         });
-        let active =
+        let entry =
             |(name, setting): (&String, &Setting)| wire::Setting::from_parts(name, Some(setting));
         let revocation = |(user, generation): (&String, &u64)| wire::Revocation {
             user: user.clone(),
@@ -112,7 +112,8 @@ impl Settings {
         };
         (*self != Self::default()).then(|| wire::Settings {
             generation: self.generation,
-            active: self.active.iter().map(active).collect(),
+            active: self.active.iter().map(entry).collect(),
+            kept_credentials: self.kept_credentials.iter().map(entry).collect(),
             proposal,
             is_on_trial: self.is_on_trial,
             revisions: self.revisions().map(revision_to_wire).collect(),
@@ -126,16 +127,12 @@ impl Settings {
 
     pub(crate) fn from_wire(settings: Option<wire::Settings>) -> Result<Self, CodecError> {
         let Some(settings) = settings else { return Ok(Self::default()) };
-        let active = settings.active.into_iter().map(|setting| {
-            let SettingEdit { name, to } = edit_from_wire(setting);
-            Some((name, to?))
-        });
-        let active: Option<SettingMap> = active.collect();
         let revisions =
             settings.revisions.into_iter().map(|it| revision_from_wire(it).map(Arc::new));
         let mut restored = Self {
             generation: settings.generation,
-            active: active.ok_or(CodecError::Invalid("a configuration entry"))?,
+            active: map_from_wire(settings.active)?,
+            kept_credentials: map_from_wire(settings.kept_credentials)?,
             is_on_trial: settings.is_on_trial,
             revisions: revisions.collect::<Result<_, _>>()?,
             earlier_trial: settings.earlier_trial.map(|earlier| EarlierTrial {
@@ -179,6 +176,11 @@ fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
         None => Setting::new(rank, text),
     });
     SettingEdit { name, to }
+}
+
+fn map_from_wire(settings: Vec<wire::Setting>) -> Result<SettingMap, CodecError> {
+    let entries = settings.into_iter().map(edit_from_wire).map(|it| Some((it.name, it.to?)));
+    entries.collect::<Option<_>>().ok_or(CodecError::Invalid("a configuration entry"))
 }
 
 fn undo_to_wire(undo: &Undo) -> Vec<wire::Setting> {

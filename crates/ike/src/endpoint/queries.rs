@@ -243,10 +243,11 @@ impl Ike {
 
     /// Checks whether the active configuration still allows an IKE SA. This does not check whether
     /// a local user was removed or a pre-shared key replaced, because the replicated log decides
-    /// whether such a peer stays connected (`--keep-connected`).
+    /// whether such a peer stays connected (`--keep-connected`). `kept` has the withdrawn CAs and PPKs
+    /// for which the log says so in the SA's connection.
     #[must_use]
-    pub fn review(&self, spi: IkeSpi) -> Verdict {
+    pub fn review(&self, spi: IkeSpi, kept: &[crate::CredentialId]) -> Verdict {
         let sa = self.sas.by_spi.get(&spi);
-        sa.map_or(Verdict::Stays, |sa| self.settings.rules().judge(sa))
+        sa.map_or(Verdict::Stays, |sa| self.settings.rules().keeping(kept).judge(sa))
     }
 }

@@ -81,14 +81,14 @@ pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let after = policy(connections.clone()).with_groups(config.groups.clone());
     let plan = crate::Forecast::new([policy(Vec::new()), after], Default::default(), Vec::new());
     let record = pair.committed.ike_sas[&spi].as_bytes();
-    let (planned, _) = plan.judge(spi, record, &mut 0).unwrap();
+    let (planned, _) = plan.judge(spi, record, &[], &mut 0).unwrap();
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
     pair.gateway.swap_users(&mut crate::PreparedUsers::new(users));
     pair.gateway.set_groups(config.groups.clone());
-    assert_eq!(pair.gateway.review(spi), planned);
+    assert_eq!(pair.gateway.review(spi, &[]), planned);
     pair.take_over_with(config.clone());
     let is_adopted = planned == Verdict::Moves(connection_of(pair).unwrap());
-    assert!(is_adopted || pair.gateway.review(spi) == planned);
+    assert!(is_adopted || pair.gateway.review(spi, &[]) == planned);
     planned
 }
 

@@ -155,7 +155,7 @@ fn initiated_tunnel_with_a_common_address_stays_when_a_nat_moves_it_to_the_membe
     pair.run_ms(1_000);
     let spi = the_ike_sa(&pair);
     pair.gateway.update(pair.now, spi, |sa, cx| assert!(sa.follow_local_end(cx, own.into())));
-    assert_eq!(pair.gateway.review(spi), Verdict::Stays);
+    assert_eq!(pair.gateway.review(spi, &[]), Verdict::Stays);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn child_sa_is_rekeyed_once_after_another_one_for_the_same_local_network_is_with
     assert_eq!((pair.committed.children.len(), pair.gateway.counters().child_rekeys), (2, 0));
     change(&mut pair, |it| it.remote_ts = vec![added]);
     let spi = the_ike_sa(&pair);
-    let verdict = pair.gateway.review(spi);
+    let verdict = pair.gateway.review(spi, &[]);
     pair.gateway.update(pair.now, spi, |sa, cx| sa.enforce(cx, verdict));
     pair.run_ms(1_000);
     assert_eq!((pair.committed.children.len(), pair.gateway.counters().child_rekeys), (1, 1));

@@ -334,7 +334,7 @@ fn peers_inner_address_is_remapped_when_its_connection_changes_name_and_prefix_n
     let named = |name: &str, to| vec![Connection { name: name.to_owned(), ..partner(1, 16, to) }];
     for (name, to) in [("a", Some(201)), ("b", None), ("c", Some(201)), ("d", Some(202))] {
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named(name, to)));
-        let verdict = crowd.gateway.review(spi);
+        let verdict = crowd.gateway.review(spi, &[]);
         assert_eq!(verdict, crate::Verdict::Moves(name.to_owned()));
         crowd.gateway.enforce(crowd.now, spi, verdict);
         assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)], "{name}");
@@ -442,7 +442,7 @@ fn narrowing_deletes_only_the_child_sas_with_nothing_left_also_after_a_rename() 
         let narrowed = vec![Connection { name: name.to_owned(), ..partner(1, 24, None) }];
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(narrowed));
         let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
-        let verdict = crowd.gateway.review(spi);
+        let verdict = crowd.gateway.review(spi, &[]);
         crowd.gateway.enforce(crowd.now, spi, verdict);
         crowd.run_ms(100);
         assert_eq!(crowd.committed_for(outer(1)), [network(23)], "{name}");

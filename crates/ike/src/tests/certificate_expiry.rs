@@ -51,7 +51,7 @@ fn disconnect_at_expiry_applies_to_a_session_that_began_without_it() {
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(
         gateway("certificate", true).connections,
     ));
-    assert_eq!(pair.gateway.review(the_ike_sa(&pair)), Verdict::Stays);
+    assert_eq!(pair.gateway.review(the_ike_sa(&pair), &[]), Verdict::Stays);
     assert!(is_connected_at(&mut pair, 600) && !is_connected_at(&mut pair, 612));
     let mut unknown = without_groups(log_in(gateway("certificate", false), dana()));
     assert_eq!(verdict(&mut unknown, &gateway("certificate", true)), Verdict::Ends);

@@ -108,7 +108,7 @@ fn changed_remote_ts_keeps_the_child_sa_and_its_selectors() {
         let mut pair = connect(ours.clone(), agreed, false, 3);
         ours.connections[0].remote_ts = networks("172.16.0.0/24");
         pair.take_over_with(ours);
-        assert_eq!(pair.gateway.review(the_ike_sa(&pair)), Verdict::Stays);
+        assert_eq!(pair.gateway.review(the_ike_sa(&pair), &[]), Verdict::Stays);
         rekey(&mut pair);
         assert_selectors(&pair, agreed);
     }

@@ -1,16 +1,16 @@
 //! Applies the shared configuration to a running member, and closes the SAs that it forbids.
 
-use super::Keeper;
 use super::adaptation::Adaptations;
 use super::prepare::PreparedConfig;
 use super::rules::{Rules, Withdrawn, is_withdrawn_key, is_withdrawn_user, takes_passwords};
+use super::{Keeper, kept};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
 use crate::replacement::NewConfig;
 use crate::scheduler::Walk;
-use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
+use holdfast_cluster::{IkeSpi, Mutation, State, StateChange, level, mutated};
 use holdfast_ike::{Ike, Terms, Verdict, has_replaced_key, identity_of, user_of};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -124,7 +124,7 @@ impl Sweep {
             ike.follow_user_expiry(now, ike_spi);
             // A standby has no SAs to judge, so it only finds withdrawn users.
             let judge = || match is_owner {
-                true => ike.review(ike_spi),
+                true => review(ike, state, spi),
                 false => Verdict::Stays,
             };
             let found = rules.verdict(spi, record, budget, judge);
@@ -269,7 +269,7 @@ impl Keeper {
             || connection.is_some_and(|it| is_withdrawn_key(state, (spi, record), it, &none))
         {
             self.sweep.to_close.insert(spi);
-        } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0)) != Verdict::Stays {
+        } else if self.used > 0 && review(ike, state, spi) != Verdict::Stays {
             self.sweep.suspects.insert(spi);
         } else if self.used > 0 {
             self.sweep.adaptations.check(ike, spi);
@@ -388,12 +388,11 @@ impl Member {
         let budget = &mut self.cx.budget;
         while is_owner
             && !budget.is_spent()
-            && let Some(IkeSpi(spi)) = self.settings.sweep.suspects.pop_first()
+            && let Some(spi) = self.settings.sweep.suspects.pop_first()
         {
             budget.spend(limits::CLOSING_STEPS);
-            let spi = holdfast_ike::IkeSpi(spi);
-            let found = self.ike.review(spi);
-            enforce(&mut self.ike, now, spi, found);
+            let found = review(&self.ike, self.cx.replica.state(), spi);
+            enforce(&mut self.ike, now, holdfast_ike::IkeSpi(spi.0), found);
         }
         let (sweep, mut visited) = (&mut self.settings.sweep, Vec::new());
         sweep.continue_pass(&mut self.cx, &mut self.ike, now, &mut visited);
@@ -402,6 +401,13 @@ impl Member {
             sweep.adaptations.advance(&mut self.ike, now, &mut self.cx.budget);
         }
     }
+}
+
+/// Checks an IKE SA against the configuration, and against the credentials that its connection keeps.
+fn review(ike: &Ike, state: &State, spi: IkeSpi) -> Verdict {
+    let all = state.settings().kept_credentials();
+    let kept = state.ike_sa(spi).map(|record| kept::of(all, &record.connection));
+    ike.review(holdfast_ike::IkeSpi(spi.0), kept.unwrap_or_default())
 }
 
 /// Closes the SAs that the configuration was found to forbid. Every revocation of access passes

@@ -5,7 +5,7 @@
 
 use super::hashes::{self, Hashing};
 use super::request::{RequestedSettings, SettingsRequest};
-use super::{history, keys, withdrawals};
+use super::{history, kept, keys, withdrawals};
 use crate::context::Outputs;
 use crate::io::{Discarded, Output};
 use crate::limits;
@@ -43,8 +43,8 @@ pub(super) struct Edited {
     pub(super) changes: Vec<SettingChange>,
     /// The edits as the operator wrote them, with their passwords.
     written: Vec<SettingEdit>,
-    /// The amendments that record replaced pre-shared keys.
-    replaced_keys: Vec<SettingEdit>,
+    /// The amendments that record replaced pre-shared keys, and the CAs and PPKs that are kept.
+    credentials: Vec<SettingEdit>,
 }
 
 impl SettingsRequest {
@@ -73,7 +73,7 @@ impl SettingsRequest {
     pub fn prepared(self, settings: &Settings) -> Self {
         let is_quick = matches!(&self.change, RequestedSettings::Some(texts)
             if texts.len() <= limits::SETTINGS_INLINE_MAX
-                && texts.iter().all(|(name, _)| name != HASH_PASSWORDS));
+                && texts.iter().all(|(name, _)| name != HASH_PASSWORDS && !kept::depend_on(name, settings, self.spares_users)));
         if is_quick && settings.first_on_trial().is_none() {
             return self;
         }
@@ -84,7 +84,13 @@ impl SettingsRequest {
     /// `settings`.
     #[must_use]
     pub fn pinned(self, settings: &Settings) -> Self {
-        let change = PreparedChange::of(self.change, &self.note, self.confirm_within_s, settings);
+        let change = PreparedChange::of(
+            self.change,
+            &self.note,
+            self.confirm_within_s,
+            self.spares_users,
+            settings,
+        );
         Self { change: RequestedSettings::Prepared(change), ..self }
     }
 
@@ -108,7 +114,8 @@ impl SettingsRequest {
             && let Ok(edited) = &change.edited
         {
             let others = edited.written.iter().filter(|it| !names.contains(&it.name));
-            change.edited = Edited::of(others.cloned().collect(), &self.note, settings);
+            change.edited =
+                Edited::of(others.cloned().collect(), &self.note, self.spares_users, settings);
         }
     }
 
@@ -125,6 +132,7 @@ impl PreparedChange {
         change: RequestedSettings,
         note: &str,
         confirm_within_s: u32,
+        keeps_connected: bool,
         settings: &Settings,
     ) -> Box<Self> {
         let is_undo = matches!(change, RequestedSettings::BackTo(_) | RequestedSettings::Revert(_));
@@ -149,7 +157,7 @@ impl PreparedChange {
             }
         };
 
-        let edited = edits.and_then(|edits| Edited::of(edits, note, settings));
+        let edited = edits.and_then(|edits| Edited::of(edits, note, keeps_connected, settings));
         let edits = edited.as_ref().map_or(&[][..], Edited::requested);
 
         let may_outlast_trial = confirm_within_s == 0 && !is_undo && !is_whole;
@@ -168,11 +176,11 @@ impl PreparedChange {
 
     /// Returns all that a cluster at feature level `level` must write to the log for this change.
     pub(super) fn proposed_edits(&self, level: u32) -> Result<Arc<Vec<SettingEdit>>, Failure> {
-        let Edited { edits, replaced_keys, .. } = self.edited.as_ref().map_err(Failure::clone)?;
+        let Edited { edits, credentials, .. } = self.edited.as_ref().map_err(Failure::clone)?;
         let past_trial = self.past_trial.iter().flatten().filter(|_| self.may_keep_trial(level));
-        let keys = replaced_keys.iter().filter(|_| level >= level::SAFE_DEFAULTS);
+        let credentials = credentials.iter().filter(|_| level >= level::SAFE_DEFAULTS);
 
-        let amendments: Vec<_> = past_trial.chain(keys).collect();
+        let amendments: Vec<_> = past_trial.chain(credentials).collect();
         Ok(match amendments.is_empty() {
             true => Arc::clone(edits),
             false => Arc::new(edits.iter().chain(amendments).cloned().collect()),
@@ -185,18 +193,28 @@ impl Edited {
     /// configuration.
     pub(super) fn of_file(file: &SettingMap) -> Result<Self, Failure> {
         let empty = Settings::default();
-        Self::of(empty.diff_to(file), "", &empty)
+        Self::of(empty.diff_to(file), "", false, &empty)
     }
 
-    fn of(written: Vec<SettingEdit>, note: &str, settings: &Settings) -> Result<Self, Failure> {
-        Self::with_default(Hashing::New, written, note, settings)
+    fn of(
+        written: Vec<SettingEdit>,
+        note: &str,
+        keeps_connected: bool,
+        settings: &Settings,
+    ) -> Result<Self, Failure> {
+        Self::with_default(Hashing::New, written, note, keeps_connected, settings)
     }
 
     /// Restores the readable passwords if a cluster at feature level `level` cannot store hashes.
     pub(super) fn fit_passwords(&mut self, level: u32, settings: &Settings) -> Result<(), Failure> {
         if level < level::ACCOUNTS {
-            *self =
-                Self::with_default(Hashing::Off, std::mem::take(&mut self.written), "", settings)?;
+            *self = Self::with_default(
+                Hashing::Off,
+                std::mem::take(&mut self.written),
+                "",
+                false,
+                settings,
+            )?;
         }
         Ok(())
     }
@@ -205,6 +223,7 @@ impl Edited {
         default: Hashing,
         written: Vec<SettingEdit>,
         note: &str,
+        keeps_connected: bool,
         settings: &Settings,
     ) -> Result<Self, Failure> {
         if let Some(SettingEdit { name, .. }) = written.iter().find(|it| it.is_amendment()) {
@@ -225,8 +244,9 @@ impl Edited {
             SettingChange { name: edit.name.clone(), kind: kind.into() }
         };
         let (result, changes) = (settings.after(&ordered), edits.iter().map(change).collect());
-        let replaced_keys = keys::amendments(&edits, [settings.active(), &result]);
-        Ok(Self { edits: Arc::new(ordered), result, changes, written, replaced_keys })
+        let mut credentials = keys::amendments(&edits, [settings.active(), &result]);
+        credentials.extend(kept::amendments(settings, &result, &edits, keeps_connected));
+        Ok(Self { edits: Arc::new(ordered), result, changes, written, credentials })
     }
 
     /// Returns the edits without the amendments before them.
@@ -262,7 +282,7 @@ impl Edited {
     /// Checks the edited configuration against the size limits of a cluster at feature level
     /// `level`.
     pub(super) fn check_size(&self, level: u32) -> Result<(), Failure> {
-        let count = self.edits.len().saturating_add(self.replaced_keys.len());
+        let count = self.edits.len().saturating_add(self.credentials.len());
         let excess = |level| SettingsLimits::at(level).excess(count, &self.result);
         if let Some(excess) = excess(level::LEVEL) {
             return Err(too_large(&excess));
@@ -357,7 +377,8 @@ mod tests {
     fn list(kind: &str, count: usize) -> Edited {
         let setting = Setting::new(1, b"text"[..].into());
         let edit = |n| SettingEdit { name: format!("{kind}.{n}"), to: Some(setting.clone()) };
-        Edited::of((0..count).map(edit).collect::<Vec<_>>(), "", &Settings::default()).unwrap()
+        Edited::of((0..count).map(edit).collect::<Vec<_>>(), "", false, &Settings::default())
+            .unwrap()
     }
 
     #[test]
@@ -389,7 +410,7 @@ mod tests {
     #[test]
     fn hashing_needs_its_feature_level_and_no_trial_and_clients_cannot_amend() {
         let history = History::of(&["user.a: password='1'"]);
-        let edited = |change| Edited::of(history.edits(change), "", history.settings());
+        let edited = |change| Edited::of(history.edits(change), "", false, history.settings());
         let hashing = edited("ike.hash_passwords: hash_passwords=true").unwrap();
         let refusal = |is_trial, level| {
             hashing.check_hashing(history.settings().active(), is_trial, level).err()?.known_code()
@@ -405,7 +426,7 @@ mod tests {
     fn services_added_by_a_config_change_keep_the_order_in_which_they_were_given() {
         let service = |name: &str| (name.to_owned(), Some(b"text"[..].into()));
         let change = RequestedSettings::Some(vec![service("service.web"), service("service.dns")]);
-        let prepared = PreparedChange::of(change, "", 0, &Settings::default());
+        let prepared = PreparedChange::of(change, "", 0, false, &Settings::default());
         let result = &prepared.edited.as_ref().unwrap().result;
         assert!(result["service.web"].rank() < result["service.dns"].rank());
     }

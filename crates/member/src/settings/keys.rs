@@ -81,7 +81,8 @@ mod tests {
     fn replaced(keys: &str, level: u32, metadata: ChangeMetadata) -> History {
         let mut history = History::of(&[&format!("{C}: psk='a'")]);
         let request = history.prepare(&format!("{C}: {keys}"));
-        let change = PreparedChange::of(request.change, "", 0, history.settings());
+        let change =
+            PreparedChange::of(request.change, "", 0, metadata.keep_connected, history.settings());
 
         let edits = change.proposed_edits(level).unwrap().to_vec();
         history.commit(edits, ChangeMetadata { is_tracked: true, ..metadata });

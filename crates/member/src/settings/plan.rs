@@ -4,10 +4,10 @@
 //! closed, for one plan at a time and in slices, so that neither many SAs nor many requests delay a
 //! heartbeat.
 
-use super::Keeper;
 use super::prepare::{Basis, PreparedConfig, Preview};
-use super::rules::{Rules, Withdrawn};
+use super::rules::Rules;
 use super::shards::ShardCheck;
+use super::{Keeper, kept};
 use crate::context::Context;
 use crate::io::{Discarded, Output};
 use crate::limits;
@@ -26,8 +26,8 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Plans {
     /// The previews of configuration changes whose result the daemon is parsing, by operator
-    /// request. Each has a flag for whether changed users stay connected.
-    reading: BTreeMap<u64, (SettingsPlan, bool)>,
+    /// request.
+    reading: BTreeMap<u64, SettingsPlan>,
     /// The previews of configuration changes whose affected SAs are being counted, in the order in
     /// which they are served.
     counting: VecDeque<Count>,
@@ -67,7 +67,7 @@ impl Count {
     /// Counts one batch of the SAs that a configuration change would close, and returns whether
     /// that was the last.
     fn advance(&mut self, state: &State, budget: &mut Budget) -> bool {
-        let Preview { forecast, judge, effects, lookups, withdrawn, .. } = &mut self.preview;
+        let Preview { forecast, judge, effects, lookups, withdrawn, kept, .. } = &mut self.preview;
         let (policy, index) = (forecast.after(), &lookups[1].index);
         let rules = Rules { state, connections: policy.connections(), index, withdrawn };
         for (spi, record) in state.ike_sas_after(self.after) {
@@ -80,7 +80,8 @@ impl Count {
             let (mut login, mut steps) = (None, 0);
             let decide = || {
                 let ike = holdfast_ike::IkeSpi(spi.0);
-                let found = forecast.judge(ike, record.state.as_bytes(), &mut steps);
+                let kept = kept::of(kept, &record.connection);
+                let found = forecast.judge(ike, record.state.as_bytes(), kept, &mut steps);
                 let (verdict, change) = found.unzip();
                 login = change.flatten();
                 // A login or an initiation that is under way ends with its connection.
@@ -137,7 +138,7 @@ impl Keeper {
         operator: u64,
         changes: Vec<SettingChange>,
         result: SettingMap,
-        spares_users: bool,
+        keeps_connected: bool,
     ) -> Result<(), Failure> {
         let plans = &mut self.plans;
         if plans.reading.len().saturating_add(plans.counting.len()) >= limits::PLANS_MAX {
@@ -152,18 +153,25 @@ impl Keeper {
             base_revision: Some(settings.generation()),
             ..SettingsPlan::default()
         };
-        plans.reading.insert(operator, (plan, spares_users));
-        plans.ask_to_read(cx, operator, result);
+        plans.reading.insert(operator, plan);
+        plans.ask_to_read(cx, operator, result, keeps_connected);
         Ok(())
     }
 }
 
 impl Plans {
     /// Asks the daemon to parse the previewed `settings`, and to compare them with the active ones.
-    fn ask_to_read(&self, cx: &mut Context, operator: u64, settings: SettingMap) {
+    fn ask_to_read(
+        &self,
+        cx: &mut Context,
+        operator: u64,
+        settings: SettingMap,
+        keeps_connected: bool,
+    ) {
         let Some(mut basis) = Basis::of(cx) else { return };
         basis.stored = Arc::clone(cx.replica.state().settings());
         basis.previewed = settings.clone();
+        basis.keeps_connected = keeps_connected;
         basis.unix_s = self.unix_s;
 
         let purpose = ReadingPurpose::Plan { operator };
@@ -178,7 +186,7 @@ impl Plans {
         operator: u64,
         outcome: Result<&mut PreparedConfig, String>,
     ) {
-        let Some((plan, spares_users)) = self.reading.remove(&operator) else {
+        let Some(plan) = self.reading.remove(&operator) else {
             return;
         };
         let prepared = match outcome {
@@ -189,12 +197,7 @@ impl Plans {
             }
         };
 
-        let Some(mut preview) = prepared.preview.take() else { return };
-        if spares_users {
-            let Withdrawn { users, keys, .. } = &mut preview.withdrawn;
-            let spared = [users, keys].map(std::mem::take);
-            cx.out.push(Output::Discard(Discarded::new("names of users and connections", spared)));
-        }
+        let Some(preview) = prepared.preview.take() else { return };
         let at_next_start = std::mem::take(&mut prepared.shared.at_next_start);
         self.counting.push_back(Count {
             operator,

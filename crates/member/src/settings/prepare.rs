@@ -10,15 +10,14 @@
 //! digests and comparisons with the configuration in use. A table that the member derives from its
 //! connections is a field of [`Lookups`].
 
-use super::ReadingPurpose;
 use super::adaptation::{PreviousTerms, previous_terms};
 use super::effects::Effects;
 use super::hashes::with_hashed_password;
 use super::judge::{Comparison, Judge};
-use super::keys;
 use super::logins::logins_of;
 use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
+use super::{ReadingPurpose, kept, keys};
 use crate::Connection;
 use crate::config::{Addresses, MemberConfig, SharedConfig};
 use crate::context::Context;
@@ -172,6 +171,8 @@ pub struct Basis {
     pub(super) stored: Arc<Settings>,
     /// The settings after a previewed change.
     pub(super) previewed: SettingMap,
+    /// Whether a previewed change keeps the peers connected whose credentials it withdraws.
+    pub(super) keeps_connected: bool,
     /// The Unix time of a preview.
     pub(super) unix_s: u64,
     shard: Option<u8>,
@@ -209,6 +210,8 @@ pub(super) struct Preview {
     pub(super) lookups: [Arc<Lookups>; 2],
     pub(super) effects: Effects,
     pub(super) withdrawn: Withdrawn,
+    /// The CAs and PPKs whose sessions stay after the change, by connection.
+    pub(super) kept: SettingMap,
 }
 
 /// The data derived from a new configuration's connections and users, which replaces a member's
@@ -235,6 +238,7 @@ impl Basis {
             inside_networks: traffic.inside_networks.clone(),
             stored: Arc::default(),
             previewed: SettingMap::new(),
+            keeps_connected: false,
             unix_s: 0,
             level: cx.level(),
             shard: cx.config.shard(),
@@ -270,7 +274,12 @@ impl Basis {
         let effects = Effects::between(Arc::clone(&lookups[0]), Arc::clone(&lookups[1]), &texts);
 
         let named = named_settings(&texts);
-        if self.level >= level::SAFE_DEFAULTS {
+        let is_recorded = self.level >= level::SAFE_DEFAULTS;
+        let kept =
+            kept::preview(&self.stored, &self.previewed, self.keeps_connected && is_recorded);
+        if self.keeps_connected {
+            withdrawn.users.clear();
+        } else if is_recorded {
             let connections = named.iter().filter_map(|it| keys::withdrawn(it, texts.each_ref()));
             withdrawn.keys = connections.map(str::to_owned).collect();
         }
@@ -283,7 +292,7 @@ impl Basis {
         let logins = logins_of(&policies[1], listed, &commons);
 
         let forecast = Forecast::new(policies, users, commons);
-        Preview { forecast, named, judge: None, logins, lookups, effects, withdrawn }
+        Preview { forecast, named, judge: None, logins, lookups, effects, withdrawn, kept }
     }
 
     /// Gives a configuration that was prepared for a preview the judge that `judge` creates. A plan

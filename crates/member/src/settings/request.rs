@@ -222,7 +222,8 @@ impl Keeper {
     ) -> Result<(), Failure> {
         let settings = Arc::clone(cx.replica.state().settings());
         let SettingsRequest { change, note, confirm_within_s, spares_users, is_plan, .. } = request;
-        let mut change = PreparedChange::of(change, &note, confirm_within_s, &settings);
+        let mut change =
+            PreparedChange::of(change, &note, confirm_within_s, spares_users, &settings);
         let metadata = ChangeMetadata {
             note,
             unix_s: self.unix_s(cx, now),

@@ -22,6 +22,7 @@ mod cluster;
 mod directed;
 mod draw;
 mod file;
+mod kept;
 mod model;
 mod packets;
 mod plan;

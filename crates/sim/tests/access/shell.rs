@@ -16,7 +16,8 @@ use holdfast_plan::{Judgement, Origin, Parsed, Request};
 use holdfast_sim::world::{Shell, traffic_of};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-    DistinguishedName, DnType, IsCa, KeyIdMethod, KeyPair, PKCS_ED25519, SanType, date_time_ymd,
+    DistinguishedName, DnType, IsCa, KeyIdMethod, KeyPair, PKCS_ED25519, RevokedCertParams,
+    SanType, date_time_ymd,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,6 +25,9 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 
 /// The session key of every EAP-TLS login. TLS itself is not simulated.
 pub(crate) const TLS_MSK: &[u8] = &[7; 64];
+
+/// The serial number of every peer's certificate.
+const PEER_SERIAL: u64 = 7;
 
 pub(crate) static PKI: LazyLock<Pki> = LazyLock::new(Pki::new);
 
@@ -35,6 +39,8 @@ pub(crate) struct Pki {
     pub(crate) gateway_ca: Arc<Trust>,
     /// A current CRL of [`Ca::OtherRoot`], which revokes nothing.
     pub(crate) other_crl: String,
+    /// A current CRL of [`Ca::OtherRoot`], which revokes all its peers.
+    pub(crate) revoking_crl: String,
     pub(crate) spoiled: Spoiled,
 }
 
@@ -45,14 +51,20 @@ pub(crate) struct Spoiled {
     pub(crate) foreign_crl: String,
 }
 
-/// Returns an empty CRL that is valid until the year `until`.
-fn crl(issuer: &CertifiedIssuer<'_, KeyPair>, until: i32) -> String {
+/// Returns a CRL that lists the `revoked` serial numbers, and is valid until the year `until`.
+fn crl(issuer: &CertifiedIssuer<'_, KeyPair>, until: i32, revoked: &[u64]) -> String {
+    let entry = |serial: &u64| RevokedCertParams {
+        serial_number: (*serial).into(),
+        revocation_time: date_time_ymd(2019, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    };
     let parameters = CertificateRevocationListParams {
         this_update: date_time_ymd(2019, 1, 1),
         next_update: date_time_ymd(until, 1, 1),
         crl_number: 1_u64.into(),
         issuing_distribution_point: None,
-        revoked_certs: Vec::new(),
+        revoked_certs: revoked.iter().map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
     parameters.signed_by(issuer).unwrap().pem().unwrap()
@@ -76,6 +88,7 @@ impl Pki {
             let (mut parameters, key, ca) = (named(name, IsCa::NoCa), key(), &cas[issuer as usize]);
             parameters.distinguished_name.push(DnType::OrganizationalUnitName, unit);
             parameters.subject_alt_names = vec![SanType::Rfc822Name(name.try_into().unwrap())];
+            parameters.serial_number = Some(PEER_SERIAL.into());
             let own = parameters.signed_by(&key, ca).unwrap();
             let (mut pem, mut chain) = (own.pem() + &key.serialize_pem(), vec![own.der().to_vec()]);
             if issuer == Ca::Issuing {
@@ -94,11 +107,12 @@ impl Pki {
         expired.not_after = date_time_ymd(2020, 1, 1);
         let spoiled = Spoiled {
             expired_ca: expired.self_signed(other.key()).unwrap().pem(),
-            outdated_crl: crl(other, 2020),
-            foreign_crl: crl(root, 2120),
+            outdated_crl: crl(other, 2020, &[]),
+            foreign_crl: crl(root, 2120, &[]),
         };
-        let other_crl = crl(other, 2120);
-        Self { cas: cas.map(|it| it.pem()), peers, gateway_ca, other_crl, spoiled }
+        let other_crl = crl(other, 2120, &[]);
+        let revoking_crl = crl(other, 2120, &[PEER_SERIAL]);
+        Self { cas: cas.map(|it| it.pem()), peers, gateway_ca, other_crl, revoking_crl, spoiled }
     }
 
     pub(crate) fn pem(&self, ca: Ca) -> &str {

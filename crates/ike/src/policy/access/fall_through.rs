@@ -142,7 +142,7 @@ impl<'a> Rules<'a> {
         if chosen.disabled {
             return Some(Objection { connection: chosen, restriction: Restriction::Disabled });
         }
-        if proof.lacks_ppk_of(chosen) {
+        if self.misses_ppk(proof, chosen) {
             return Some(Objection { connection: chosen, restriction: Restriction::Ppk });
         }
         let peer @ (identity, evidence) = proof.proven()?;

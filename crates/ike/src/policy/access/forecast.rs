@@ -219,6 +219,7 @@ impl Forecast {
         &self,
         spi: IkeSpi,
         record: &[u8],
+        kept: &[crate::CredentialId],
         steps: &mut usize,
     ) -> Option<(Verdict, Option<LoginChange<'_>>)> {
         let Ok(Record::Sa(sa)) = record::decode(Nanos::ZERO, spi, record) else { return None };
@@ -227,7 +228,7 @@ impl Forecast {
             return Some((Verdict::Stays, None));
         }
 
-        let verdict = self.after().rules().judge(&sa);
+        let verdict = self.after().rules().keeping(kept).judge(&sa);
         let login = self.of_connected(&sa, steps).or_else(|| self.of_outvoted(&sa, steps));
         Some((verdict, login))
     }

@@ -40,8 +40,12 @@ impl Ppk {
     }
 
     fn fingerprint(&self) -> SecretBytes {
-        PrfAlgorithm::HmacSha256.prf(self.key.as_bytes(), &[b"the PPK of a connection"])
+        fingerprint(self.key.as_bytes())
     }
+}
+
+pub(super) fn fingerprint(key: &[u8]) -> SecretBytes {
+    PrfAlgorithm::HmacSha256.prf(key, &[b"the PPK of a connection"])
 }
 
 impl Connection {

@@ -114,6 +114,7 @@ impl AccessPolicy {
             shard: *shard,
             local_addresses: self.local_addresses.as_ref(),
             unix_s: self.unix_s,
+            kept: &[],
         }
     }
 }
@@ -130,7 +131,7 @@ impl Rules<'_> {
             None => self.connection_without_evidence(sa),
         };
         let connection =
-            connection.filter(|it| it.is_served_by(self.shard) && !proof.lacks_ppk_of(it));
+            connection.filter(|it| it.is_served_by(self.shard) && !self.misses_ppk(proof, it));
         let Some(connection) = connection.filter(|it| !proof.is_expired_for(it)) else {
             return Verdict::Ends;
         };
@@ -167,7 +168,9 @@ impl Rules<'_> {
         let opens = self.accepts_evidence(identity, evidence, key_fingerprint.as_ref(), *at);
         let present = self.named(connection).filter(|(_, it)| {
             // The replicated log decides whether a replaced pre-shared key ends its sessions.
-            let is_open = (*evidence == Evidence::Key && it.peer_uses_psk()) || opens(it);
+            let is_open = (*evidence == Evidence::Key && it.peer_uses_psk())
+                || opens(it)
+                || self.keeps_ca(evidence, it);
             let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
             is_open && is_admitted && is_in_group(it)
         });

@@ -170,6 +170,8 @@ pub(crate) struct Rules<'a> {
     pub(super) local_addresses: Option<&'a crate::LocalAddresses>,
     /// The Unix time at which users' expiry is judged.
     pub(super) unix_s: u64,
+    /// The withdrawn credentials whose sessions stay in the connection of the SA under review.
+    pub(super) kept: &'a [crate::CredentialId],
 }
 
 impl Settings {
@@ -183,6 +185,7 @@ impl Settings {
             shard: self.config.shard,
             local_addresses: self.local_addresses.as_ref(),
             unix_s: self.clock.1,
+            kept: &[],
         }
     }
 }
@@ -200,6 +203,11 @@ impl Authenticated {
 }
 
 impl<'a> Rules<'a> {
+    /// Returns the rules for the review of an SA whose connection has these `kept` credentials.
+    pub(crate) const fn keeping(self, kept: &'a [crate::CredentialId]) -> Self {
+        Self { kept, ..self }
+    }
+
     /// Selects the most specific of the `candidates` connections that accepts the peer's
     /// authentication, as tested by `opens`. Among equally specific connections, the first that
     /// passes `suits` wins.

@@ -64,7 +64,7 @@ impl History {
     }
 
     pub(crate) fn submit(&mut self, change: RequestedSettings) {
-        let change = PreparedChange::of(change, "", 0, self.settings());
+        let change = PreparedChange::of(change, "", 0, false, self.settings());
         let keeps_trial = change.may_keep_trial(level::LEVEL);
         let edits = change.proposed_edits(level::LEVEL).unwrap().to_vec();
         self.commit(edits, ChangeMetadata { keeps_trial, is_tracked: true, ..Default::default() });
