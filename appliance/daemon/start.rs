@@ -506,7 +506,6 @@ fn member_config(
         settings_generation: 0,
         file_settings: SettingMap::new(),
         expected_agents: config.traffic.iter().flat_map(|it| it.expected_agents.clone()).collect(),
-        option_above: config::option_above,
     }
 }
 

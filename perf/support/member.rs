@@ -68,6 +68,5 @@ pub(crate) fn config() -> MemberConfig {
         succession: SuccessionPolicy::default(),
         settings_generation: 0,
         file_settings: SettingMap::new(),
-        option_above: |_, _, _| None,
     }
 }

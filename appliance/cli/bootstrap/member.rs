@@ -5,7 +5,7 @@ use super::{Backup, Member, Plan, Service, Shared, is_interface_name, peer};
 use crate::config::edit::{Editor, Entry, Writer, number, texts};
 use crate::config::shared;
 use holdfast_dpdk_types::Device;
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{
     addresses, cluster, cluster_member, connection, dpdk, inside, log, member, outside, shard,
     shards, target, targets, tunnel,

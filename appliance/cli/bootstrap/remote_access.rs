@@ -7,7 +7,7 @@ use crate::cli::host_setup::network::{Uplink, other_networks};
 use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
 use crate::config::Prefix;
 use crate::config::edit::{Editor, Writer, number, texts};
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{addresses, connection, credential, ike, nat, outside, pool};
 use std::net::Ipv4Addr;
 use zeroize::Zeroizing;

@@ -157,8 +157,8 @@ pub enum Translated {
 
 impl Translated {
     /// Returns whether this is a withdrawal that leaves the running trial unconfirmed.
-    fn keeps_trial(&self, level: u32) -> bool {
-        matches!(self, Self::Change(Ok(it)) if it.preview.keeps_trial(level))
+    fn keeps_trial(&self) -> bool {
+        matches!(self, Self::Change(Ok(it)) if it.preview.keeps_trial())
     }
 }
 
@@ -304,7 +304,7 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
                 && change.confirm_within_s == 0
                 && settings.first_on_trial().is_some();
             let (result, size) = translate_change(change, &settings, &queued.surroundings, keys);
-            if meets_trial && !result.keeps_trial(queued.surroundings.level) {
+            if meets_trial && !result.keeps_trial() {
                 return (Translated::Conflict(EVERYTHING.to_owned()), size);
             }
             (result, size)
@@ -323,10 +323,9 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
                 return (Translated::Refused(failure), 0);
             }
             let trial = settings.first_on_trial().filter(|_| !queued.is_preview());
-            let level = queued.surroundings.level;
             let (mut result, size) =
                 translate(Job::Attempt(Arc::clone(&queued), Arc::clone(&settings)), keys);
-            if let Some(revision) = trial.filter(|_| !result.keeps_trial(level)) {
+            if let Some(revision) = trial.filter(|_| !result.keeps_trial()) {
                 return (Translated::Refused(token_change::on_trial(revision)), size);
             }
 

@@ -20,7 +20,7 @@ use crate::sections::ADDRESS;
 use crate::{Port, Prefix};
 use history::{Fact, History, SEEN_MAX};
 use holdfast_netdev::{Attachment, PeerExit};
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -99,7 +99,7 @@ fn port(
     let shared = device.as_ref().and_then(|at| places.machine.named(&at.value));
     let address = s.optional(address, |value| places.machine.address(shared, value));
     let address_ipv6 = s.optional(address_ipv6, |value| match value.as_str() {
-        Some(options::later::MACHINE) if shared.is_some() => Ok(None),
+        Some(options::MACHINE) if shared.is_some() => Ok(None),
         _ => parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11")(value).map(Some),
     });
     let serves_ipv6 = shared.is_some() && address_ipv6.is_some();

@@ -81,13 +81,7 @@ pub struct MemberConfig {
     pub file_settings: SettingMap,
     /// The names of the targets that have agents when the cluster is new.
     pub expected_agents: Vec<String>,
-    /// The configuration parser's check of a setting against a feature level.
-    pub option_above: OptionAbove,
 }
-
-/// A function that returns an option in a setting that a member at `level` could not parse, and the
-/// feature level that the option needs.
-type OptionAbove = fn(level: u32, name: &str, text: &[u8]) -> Option<(String, u32)>;
 
 /// The settings that a member needs to own the cluster's addresses and forward traffic.
 #[derive(Debug, Clone)]

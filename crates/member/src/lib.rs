@@ -98,7 +98,6 @@
 //! #   succession: Default::default(),
 //! #   settings_generation: 0,
 //! #   file_settings: Default::default(),
-//! #   option_above: |_, _, _| None,
 //! };
 //! let seed = [7; 32]; // The daemon draws a new random seed at every start.
 //! let mut member = Member::new(config, Recovered::default(), seed, Nanos::ZERO)?;

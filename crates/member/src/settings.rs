@@ -35,7 +35,6 @@ pub(crate) mod prepare;
 pub(crate) mod request;
 mod rules;
 mod shards;
-mod shared_ports;
 pub(crate) mod withdrawals;
 
 use crate::config::MemberConfig;
@@ -55,11 +54,11 @@ use holdfast_cluster::{
     ChangeMetadata, Command, MemberId, Mutation, SettingMap, Settings, SettingsCommand, level,
     mutated,
 };
-use holdfast_options::{Level, SettingName};
+use holdfast_options::{SettingName, daemon};
 use holdfast_packet::Nanos;
 use prepare::{Basis, PreparedConfig};
 use shards::ShardCheck;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The error message for refusing a configuration change that is based on an outdated revision.
@@ -180,9 +179,8 @@ pub(crate) struct Keeper {
     proposal: Option<(Option<u64>, Nanos, bool)>,
     /// The unconfirmed configuration revision, and the time of its rollback.
     trial: Option<(u64, Nanos)>,
-    /// The configuration revisions that this member does not use yet but saw coming: as a proposal,
-    /// or as the possible rollback of an unconfirmed revision.
-    watched: BTreeSet<u64>,
+    /// Whether this member saw the proposal of the first revision.
+    saw_first_proposal: bool,
     forwarded: request::Forwarded,
     plans: plan::Plans,
     sweep: Sweep,
@@ -359,11 +357,7 @@ impl Member {
                 self.settings.plans.on_read(&mut self.cx, operator, outcome)
             }
             ReadingPurpose::Proposal(proposal) if proposal == self.settings.asked.1 => {
-                let check = outcome.and_then(|prepared| {
-                    crate::crls::check_level(&prepared.shared.cas, self.cx.level())?;
-                    shared_ports::check_level(&prepared.shared.services, self.cx.level())?;
-                    Ok(std::mem::take(&mut prepared.shard_check))
-                });
+                let check = outcome.map(|prepared| std::mem::take(&mut prepared.shard_check));
                 self.settings.judge(&mut self.cx, &mut self.succession, now, proposal, check);
             }
             ReadingPurpose::InForce(generation) if generation == self.settings.asked.0 => {
@@ -446,12 +440,7 @@ impl Keeper {
             let purpose = ReadingPurpose::InForce(generation);
             ask_to_read(cx, purpose, settings.active().clone());
         }
-        if settings.proposal().is_some() || settings.on_trial_s().is_some() {
-            self.watched.insert(generation.saturating_add(1));
-            if self.watched.len() > holdfast_cluster::limits::REVISIONS_MAX {
-                self.watched.pop_first();
-            }
-        }
+        self.saw_first_proposal |= generation == 0 && settings.proposal().is_some();
         let proposed = settings.proposal().and_then(|it| it.number);
         if let Some(number) = proposed.filter(|it| *it != self.asked.1)
             && let Some(settings) = settings.proposed()
@@ -583,7 +572,6 @@ impl Keeper {
         settings.generation() == 0
             && settings.proposal().is_none()
             && now >= self.files_due
-            && cx.level() >= level::SETTINGS
             && self.change.is_none()
             && !cx.config.file_settings.is_empty()
     }
@@ -594,10 +582,10 @@ impl Keeper {
     fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
         self.files_due = now.plus_ms(limits::FILE_IMPORT_RETRY_MS);
         let import = self.import.get_or_insert_with(|| Edited::of_file(&cx.config.file_settings));
-        let edits = import.as_mut().map_err(|failure| failure.clone()).and_then(|edited| {
-            edited.fit_passwords(cx.level(), cx.replica.state().settings())?;
-            edited.check_size(cx.level()).map(|()| Arc::clone(&edited.edits))
-        });
+        let edits = import
+            .as_ref()
+            .map_err(Failure::clone)
+            .and_then(|edited| edited.check_size().map(|()| Arc::clone(&edited.edits)));
         let edits = match edits {
             Ok(edits) => edits,
             Err(failure) => return Requester::Nobody.answer(&mut cx.out, Err(failure)),
@@ -635,7 +623,7 @@ impl Keeper {
             return requester.answer(&mut cx.out, Err(failure));
         }
         let generation = parts.generation;
-        parts.metadata.is_tracked = cx.level() >= level::SAFE_OPERATIONS;
+        parts.metadata.is_tracked = true;
         self.change = Some(Change { requester, generation, reason: None, parts: Some(parts) });
         self.propose_part(cx, now);
     }
@@ -655,27 +643,7 @@ impl Keeper {
         if settings.generation().saturating_add(1) != parts.generation {
             return Err(Failure::temporary(OVERTAKEN));
         }
-        // A member that is away gives no verdict, and could not parse the option when it comes
-        // back.
-        let level = cx.level();
-        let edits = parts.edits.iter().take_while(|_| level < level::LEVEL);
-        let supported = cx.replica.level_ready().unwrap_or(level).max(level);
-        let mut written = edits.filter_map(|edit| {
-            let option = SettingName::parse(&edit.name).and_then(|it| it.option());
-            let is_ahead = option.is_some_and(|it| matches!(it.level, Level::Ahead(_)));
-            let level = if is_ahead { supported } else { level };
-            (cx.config.option_above)(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
-        });
-        if let Some((name, needed)) = written.next() {
-            return Err(Failure::of(
-                FailureCode::FeatureLevel,
-                &format!(
-                    "{name} needs feature level {needed}, and the cluster is at feature level {level}"
-                ),
-                "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out",
-            ));
-        }
-        Ok(())
+        check_new_options(cx, parts)
     }
 
     /// Proposes the next batch of edits of the configuration change in progress once the previous
@@ -687,7 +655,7 @@ impl Keeper {
         };
         let applied = cx.replica.state().settings().proposal().map_or(0, |it| it.edit_count());
         let Some(mut parts) = change.parts.take_if(|parts| parts.taken <= applied) else { return };
-        let command = parts.take(cx.level());
+        let command = parts.take();
         let proposed = cx.replica.propose(now, &Command::Settings { owner, command });
         if proposed.is_ok() && !parts.is_done() {
             change.parts = Some(parts);
@@ -817,6 +785,30 @@ impl Keeper {
     fn unix_s(&self, cx: &Context, now: Nanos) -> u64 {
         cx.config.epoch_floor.saturating_add(now.ms_since(self.started) / 1_000)
     }
+}
+
+/// Refuses the options that this release has added, until every member runs it. A member that is away
+/// gives no verdict, and could not parse them when it comes back.
+///
+/// The feature level need not have risen yet, so that the operator can keep a default that it changes.
+fn check_new_options(cx: &Context, parts: &Parts) -> Result<(), Failure> {
+    if cx.level() >= level::LEVEL || cx.replica.level_ready() == Some(level::LEVEL) {
+        return Ok(());
+    }
+
+    let mut new = parts.edits.iter().filter_map(|edit| {
+        let option = daemon::new_option_in(&edit.name, edit.to.as_ref()?.text().as_bytes())?;
+        Some((SettingName::parse(&edit.name)?.section.name, option))
+    });
+    let Some((section, option)) = new.next() else { return Ok(()) };
+    let (needed, level) = (level::LEVEL, cx.level());
+    Err(Failure::of(
+        FailureCode::FeatureLevel,
+        &format!(
+            "{section}.{option} needs feature level {needed}, and the cluster is at feature level {level}"
+        ),
+        "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out",
+    ))
 }
 
 /// Truncates the operator's note on a configuration change to the maximum length.

@@ -108,6 +108,5 @@ fn config() -> MemberConfig {
         flow_seed: 2,
         settings_generation: 0,
         file_settings: Default::default(),
-        option_above: |_, _, _| None,
     }
 }

@@ -3,7 +3,6 @@
 mod balancing;
 mod connections;
 mod gateway;
-pub mod later;
 mod logins;
 mod machine;
 
@@ -13,7 +12,13 @@ pub use gateway::*;
 pub use logins::*;
 pub use machine::*;
 
-use crate::{Content, Declaration, Scope, Section};
+use crate::{Content, Declaration, Scope, Section, SettingName, stored};
+
+/// The word that stands for the machine's own address on a shared interface.
+pub const MACHINE: &str = "machine";
+
+/// The cluster-wide options that the previous release cannot parse. Each release empties this list.
+static NEW_OPTIONS: &[&Declaration] = &[tunnel::PEERS_VIA_ROUTER, tunnel::ALLOW_NAT_BYPASS];
 
 /// All sections, in the order of the reference page and of `holdfast config show`.
 pub static SECTIONS: &[&Section] = &[
@@ -54,6 +59,15 @@ pub fn shared() -> impl Iterator<Item = &'static Section> {
 /// Returns the options of all sections.
 pub fn options() -> impl Iterator<Item = &'static Declaration> {
     SECTIONS.iter().flat_map(|it| it.options).copied()
+}
+
+/// Returns an option in the setting `name` that the previous release cannot parse.
+#[must_use]
+pub fn new_option_in(name: &str, text: &[u8]) -> Option<&'static Declaration> {
+    let section = SettingName::parse(name)?.section;
+    let statements = stored::parse(std::str::from_utf8(text).ok()?);
+    let mut written = statements.filter_map(|it| section.option(&it.name));
+    written.find(|option| NEW_OPTIONS.iter().any(|new| std::ptr::eq(*new, *option)))
 }
 
 /// Returns whether the option `name` is a secret in any section.

@@ -43,8 +43,6 @@ pub struct Declaration {
     pub values: &'static str,
     /// The meaning of an absent option.
     pub default: Preset,
-    /// The feature level from which every member understands the option.
-    pub level: Level,
     /// Whether the value is a secret or a path.
     pub content: Content,
     /// The effect on what peers may do.
@@ -109,31 +107,6 @@ pub enum Preset {
     Derived(&'static str),
     /// A derived default, and the TOML value that it has in the sample file of the parser's tests.
     Sampled(&'static str, &'static str),
-}
-
-/// The feature level of an option, as `holdfast_cluster::level` numbers them.
-#[derive(Debug, Clone, Copy)]
-pub enum Level {
-    /// The option is local, or as old as its section. A list's `name` has the level of the list.
-    Original,
-    /// The option was added at this level.
-    Since(u32),
-    /// The option was added at this level, and some of its values later.
-    Extended(u32, &'static [LaterValue]),
-    /// The option keeps a default that this level changes. It can be set as soon as every member
-    /// supports the level, so that the new default never takes effect.
-    Ahead(u32),
-}
-
-/// A kind of value that is newer than its option.
-#[derive(Debug, Clone, Copy)]
-pub struct LaterValue {
-    /// The feature level that added the value.
-    pub level: u32,
-    /// The description in the message with which an older cluster refuses the value.
-    pub what: &'static str,
-    /// The test for a string, or for one string of a list.
-    pub is_used: fn(&str) -> bool,
 }
 
 /// Whether a value is a secret or a path.
@@ -272,15 +245,6 @@ impl Declaration {
             Kind::Volume(least) => (least, i64::MAX as u64),
             Kind::Boolean => (0, 1),
             _ => (0, u64::MAX),
-        }
-    }
-
-    /// Returns the feature level that added the option.
-    #[must_use]
-    pub const fn since(&self) -> u32 {
-        match self.level {
-            Level::Original => 1,
-            Level::Since(level) | Level::Extended(level, _) | Level::Ahead(level) => level,
         }
     }
 

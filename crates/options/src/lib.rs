@@ -32,7 +32,7 @@ mod value;
 
 pub use aliases::{ALIASES, Alias};
 pub use declaration::{
-    Access, Change, Content, Declaration, Kind, LaterValue, Level, Omission, Preset, Scope, Section,
+    Access, Change, Content, Declaration, Kind, Omission, Preset, Scope, Section,
 };
 pub use setting_name::SettingName;
 pub use value::{Setter, Value};

@@ -13,7 +13,7 @@ macro_rules! section {
         $(#[doc = $introduction])+
         pub mod $module {
             #[allow(unused_imports, reason = "not every section uses every enum")]
-            use crate::{Access::*, Change::*, Content::*, Kind::*, Level::*, Preset::*};
+            use crate::{Access::*, Change::*, Content::*, Kind::*, Preset::*};
             use crate::{Alias, Declaration, Omission::*, Scope::*, Section};
 
             /// The section, with all its options.

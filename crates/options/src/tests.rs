@@ -40,7 +40,6 @@ fn options_declare_only_the_effects_that_are_enforced_for_their_section() {
                 Access::Neutral | Access::Admission | Access::Destinations
             );
             assert!(!blocks || ["connection", "pool"].contains(&section.name), "{option}");
-            assert!(is_shared || option.since() == 1, "{option}");
             match option.content {
                 Content::Path => assert!(!is_shared, "{option} would be replicated"),
                 Content::FileOf(_) => assert!(is_shared && section.is_list, "{option}"),
@@ -113,11 +112,23 @@ fn forwarding_option_is_in_use_only_if_it_differs_from_its_default() {
 }
 
 #[test]
-fn new_user_option_that_keeps_logins_has_a_new_feature_level() {
-    // Members up to level 26 revoke the logins for every option but `groups`.
+fn user_options_that_keep_logins_are_those_of_the_previous_release() {
+    // The state machine revokes logins by this list, so a new entry needs a new log command.
     let keeping = daemon::user::SECTION.options.iter().filter(|it| it.change != Change::Logout);
-    let old: Vec<_> = keeping.filter(|it| it.since() <= 26).map(|it| it.name).collect();
-    assert_eq!(old, ["groups"]);
+    let names: BTreeSet<_> = keeping.map(|it| it.name).collect();
+    assert_eq!(names, BTreeSet::from(["disabled", "expires", "groups"]));
+}
+
+#[test]
+fn only_a_statement_that_sets_a_new_option_is_reported_as_new() {
+    let new = |name, text: &str| daemon::new_option_in(name, text.as_bytes()).map(|it| it.name);
+
+    assert_eq!(
+        new("tunnel.allow_nat_bypass", "allow_nat_bypass = false"),
+        Some("allow_nat_bypass")
+    );
+    assert_eq!(new("tunnel.fail_open", "fail_open = true"), None);
+    assert_eq!(new("connection.allow_nat_bypass", "name = 'allow_nat_bypass'"), None);
 }
 
 fn first(text: &str) -> Statement<'_> {

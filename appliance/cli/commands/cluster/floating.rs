@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::config::edit::{Entry, option_setting, setting_name};
 use clap::{Args, ValueEnum};
 use holdfast_options::Declaration;
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{addresses, nat, pool};
 use std::fs::DirBuilder;
 use std::net::{IpAddr, Ipv4Addr};

@@ -20,7 +20,7 @@ use crate::config::edit::{Editor, Entry, setting_name};
 use crate::config::shared::{shown_name, text_of};
 use holdfast_api::{ChangeSettings, Intent};
 use holdfast_cluster::SettingMap;
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{
     addresses, connection, credential, ike, member, nat, pool, shards, targets, user,
 };

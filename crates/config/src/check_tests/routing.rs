@@ -1,7 +1,6 @@
 //! Tests of the options of route-based connections and BGP.
 
 use super::*;
-use holdfast_cluster::level;
 use holdfast_member::BgpPeering;
 use std::os::unix::fs::PermissionsExt;
 
@@ -184,23 +183,6 @@ fn bgp_passwords_are_embedded_in_the_settings_and_may_be_given_as_digests() {
 }
 
 #[test]
-fn every_routing_option_needs_its_feature_level() {
-    let rows = holdfast_options::daemon::connection::SECTION.options.iter().map(|it| it.name);
-    let options = rows.skip_while(|it| *it != "routing").take_while(|it| *it != "mode");
-    let mut all: Vec<_> =
-        options.filter(|it| !it.ends_with("_file")).map(|it| ("connection.a", it)).collect();
-    assert!(all.contains(&("connection.a", "tcp_mss")));
-    all.extend([("bgp.asn", "asn"), ("bgp.router_id", "router_id"), ("inside_neighbor.a", "name")]);
-    for (name, option) in all {
-        let text = format!("{option} = 1\n");
-        let needed = |level| option_above(level, name, text.as_bytes()).map(|it| it.1);
-        let is_later = ["as_path_prepend", "trust_routes"].contains(&option);
-        let since = if is_later { level::TUNNELS } else { level::ROUTING };
-        assert_eq!((needed(since - 1), needed(since)), (Some(since), None), "{option}");
-    }
-}
-
-#[test]
 fn default_route_is_announced_either_way_but_without_a_warning_only_if_it_is_explicit() {
     for (option, warns) in [("", true), ("announce = ['0.0.0.0/0']", false)] {
         let text = bgp(&format!("local_ts = ['0.0.0.0/0']\n{option}"));
@@ -211,15 +193,9 @@ fn default_route_is_announced_either_way_but_without_a_warning_only_if_it_is_exp
 }
 
 #[test]
-fn bgp_accepts_every_start_and_policy_once_all_members_do() {
+fn bgp_accepts_every_start_and_policy() {
     for option in ["policy = 'strict'", "policy = 'reestablish'", "start = 'on-traffic'"] {
         let text = bgp(&format!("{option}\nremote_addresses = ['203.0.113.9']"));
         assert!(traffic(&text).connections[0].bgp().is_some());
-        let needed = |level, routing: &str| {
-            let text = format!("routing = '{routing}'\n{option}\n");
-            option_above(level, "connection.a", text.as_bytes()).map(|it| it.1)
-        };
-        assert_eq!(needed(level::MACHINE, "bgp"), Some(level::TUNNELS));
-        assert_eq!([needed(level::MACHINE, "static"), needed(level::TUNNELS, "bgp")], [None; 2]);
     }
 }

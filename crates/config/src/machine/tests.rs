@@ -1,7 +1,7 @@
 use super::*;
+use crate::Config;
 use crate::sections::{self, Origin};
 use crate::shared::{Document, OWN_SECTIONS_FILE, config_of};
-use crate::{Config, option_above};
 use holdfast_packet::MacAddr;
 
 const NEW: &str = "
@@ -125,7 +125,7 @@ fn member_with_partners_follows_its_machine_but_a_copy_waits_for_the_operator() 
 }
 
 #[test]
-fn references_are_valid_on_any_machine_but_need_a_shared_interface_and_their_level() {
+fn references_are_valid_on_any_machine_but_need_a_shared_interface() {
     config_of(Document::parse(NEW, Path::new("/")).unwrap().settings()).unwrap();
     for (from, to, words) in [
         ("hf-none", "net_null0", "needs a device that is shared"),
@@ -136,8 +136,6 @@ fn references_are_valid_on_any_machine_but_need_a_shared_interface_and_their_lev
         let problems = Config::parse(&NEW.replace(from, to), Path::new("/")).unwrap_err();
         assert!(format!("{problems:?}").contains(words), "{problems:?}");
     }
-    let needed = option_above(26, "addresses.common", b"common = 'machine'");
-    assert_eq!(needed.unwrap().1, holdfast_cluster::level::MACHINE);
 }
 
 #[test]

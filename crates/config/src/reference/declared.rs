@@ -1,7 +1,6 @@
 //! Tests that the declarations agree with the crates above them, whose constants they cannot name.
 
 use super::Program;
-use holdfast_cluster::level::LEVEL;
 use holdfast_eap::radius::{TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
 use holdfast_ipsec::{WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN};
 use holdfast_options::daemon::{self, connection, dpdk, inside, outside, radius, shard};
@@ -9,7 +8,7 @@ use holdfast_options::{Change, Scope};
 use holdfast_packet::VlanId;
 
 #[test]
-fn declared_ranges_and_levels_are_within_the_limits_of_their_users() {
+fn declared_ranges_are_within_the_limits_of_their_users() {
     let vlans: (u64, u64) = ((*VlanId::RANGE.start()).into(), (*VlanId::RANGE.end()).into());
     let last_shard = u64::from(crate::shards::SHARDS_MAX - 1);
     for (option, range) in [
@@ -27,7 +26,6 @@ fn declared_ranges_and_levels_are_within_the_limits_of_their_users() {
     }
     assert_eq!(radius::TIMEOUT_S.default.number(), Some(TIMEOUT_S_DEFAULT.into()));
     assert_eq!(dpdk::FLOWS.default.number(), Some(holdfast_datapath::FLOWS as u64));
-    daemon::options().for_each(|option| assert!(option.since() <= LEVEL, "{option}"));
 }
 
 #[test]

@@ -10,8 +10,8 @@ use crate::read::{At, Section, flag, list, parsed, text};
 use crate::{Addresses, Prefix, check};
 use holdfast_datapath::{AddressesV6, OutsideV6};
 use holdfast_ipsec::AddressRange;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::addresses as options;
-use holdfast_options::daemon::later::MACHINE;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The maximum number of hosts in `path_test_hosts`. Each is pinged from every NAT address.

@@ -10,7 +10,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::replacement::NewConfig;
 use crate::scheduler::Walk;
-use holdfast_cluster::{IkeSpi, Mutation, State, StateChange, level, mutated};
+use holdfast_cluster::{IkeSpi, Mutation, State, StateChange, mutated};
 use holdfast_ike::{Ike, Terms, Verdict, has_replaced_key, identity_of, user_of};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -196,29 +196,13 @@ impl Keeper {
         self.sweep.pass.is_some() && self.sweep.adaptations.has_only_recent_revisions(now)
     }
 
-    /// Returns the names of the settings that configuration revisions up to `generation` changed
-    /// without keeping users connected, at cluster feature levels below [`level::SAFE_OPERATIONS`],
-    /// where the Raft log records no revoked logins. Only revisions that this member saw before
-    /// they took effect count, because users may have logged in again since the others.
-    fn untracked_changes(&mut self, cx: &Context, generation: u64) -> BTreeSet<String> {
-        let later = self.watched.split_off(&generation.saturating_add(1));
-        let watched = std::mem::replace(&mut self.watched, later);
-        let revisions = cx.replica.state().settings().revisions();
-        let untracked = revisions.filter(|it| {
-            watched.contains(&it.generation)
-                && !it.metadata.is_tracked
-                && !it.metadata.keep_connected
-        });
-        untracked.flat_map(|it| it.undo.keys()).cloned().collect()
-    }
-
     /// Returns whether this member saw the first revision replace the members' files, in a change
     /// that does not keep users connected. The log does not know the users in the files, so it
     /// records no revoked logins for that change.
     fn replaces_files(&self, cx: &Context) -> bool {
         let mut revisions = cx.replica.state().settings().revisions();
         self.used == 0
-            && self.watched.contains(&1)
+            && self.saw_first_proposal
             && revisions.any(|it| it.generation == 1 && !it.metadata.keep_connected)
     }
 
@@ -226,9 +210,6 @@ impl Keeper {
     /// in. An IKE SA that a rekey made inherits the revision of its predecessor, which the same
     /// exchange records.
     pub(crate) fn note_logins(&self, cx: &Context, changes: &mut [StateChange]) {
-        if cx.level() < level::SAFE_OPERATIONS {
-            return;
-        }
         let records = cx.replica.state();
         let known = changes.iter().filter_map(|change| {
             let StateChange::PutIkeSa { spi, .. } = change else { return None };
@@ -290,14 +271,12 @@ impl Member {
         prepared: &mut PreparedConfig,
     ) {
         let replaces_files = self.settings.replaces_files(&self.cx);
-        let untracked = self.settings.untracked_changes(&self.cx, generation);
         let PreparedConfig { shared, parts: Some(parts), .. } = prepared else { return };
         let Some(traffic) = &mut self.cx.config.traffic else { return };
         // The log records the withdrawal of all other users.
-        let users = untracked.iter().filter_map(|name| name.strip_prefix("user."));
         let users = match replaces_files {
             true => std::mem::take(&mut parts.withdrawn.users),
-            false => users.filter_map(|name| parts.withdrawn.users.take(name)).collect(),
+            false => BTreeSet::new(),
         };
         let withdrawn = Withdrawn { users, keys: BTreeSet::new() };
         self.ike.swap_connections(&mut parts.connections);

@@ -41,8 +41,6 @@ pub(super) struct Edited {
     pub(super) result: SettingMap,
     /// The configuration changes as a preview lists them for the operator.
     pub(super) changes: Vec<SettingChange>,
-    /// The edits as the operator wrote them, with their passwords.
-    written: Vec<SettingEdit>,
     /// The amendments that record replaced pre-shared keys, and the CAs and PPKs that are kept.
     credentials: Vec<SettingEdit>,
 }
@@ -101,11 +99,10 @@ impl SettingsRequest {
         Some(&change.edited.as_ref().ok()?.result)
     }
 
-    /// Returns whether a [pinned](Self::pinned) request leaves the running trial unconfirmed, in a
-    /// cluster at feature level `level`.
+    /// Returns whether a [pinned](Self::pinned) request leaves the running trial unconfirmed.
     #[must_use]
-    pub fn keeps_trial(&self, level: u32) -> bool {
-        matches!(&self.change, RequestedSettings::Prepared(it) if it.may_keep_trial(level))
+    pub fn keeps_trial(&self) -> bool {
+        matches!(&self.change, RequestedSettings::Prepared(it) if it.keeps_trial())
     }
 
     /// Makes a request that is [pinned](Self::pinned) to `settings` leave the named settings as they are.
@@ -113,9 +110,13 @@ impl SettingsRequest {
         if let RequestedSettings::Prepared(change) = &mut self.change
             && let Ok(edited) = &change.edited
         {
-            let others = edited.written.iter().filter(|it| !names.contains(&it.name));
+            let others = edited.changes.iter().map(|it| &it.name).filter(|it| !names.contains(it));
+            let edit = |name: &String| SettingEdit {
+                name: name.clone(),
+                to: edited.result.get(name).cloned(),
+            };
             change.edited =
-                Edited::of(others.cloned().collect(), &self.note, self.spares_users, settings);
+                Edited::of(others.map(edit).collect(), &self.note, self.spares_users, settings);
         }
     }
 
@@ -168,16 +169,14 @@ impl PreparedChange {
         Box::new(Self { base, is_whole, back_to, past_trial, file_id: 0, edited })
     }
 
-    pub(super) fn may_keep_trial(&self, level: u32) -> bool {
-        self.past_trial.as_ref().is_some_and(|amendments| {
-            level >= if amendments.is_empty() { level::HISTORY } else { level::ACCOUNTS }
-        })
+    pub(super) const fn keeps_trial(&self) -> bool {
+        self.past_trial.is_some()
     }
 
     /// Returns all that a cluster at feature level `level` must write to the log for this change.
     pub(super) fn proposed_edits(&self, level: u32) -> Result<Arc<Vec<SettingEdit>>, Failure> {
         let Edited { edits, credentials, .. } = self.edited.as_ref().map_err(Failure::clone)?;
-        let past_trial = self.past_trial.iter().flatten().filter(|_| self.may_keep_trial(level));
+        let past_trial = self.past_trial.iter().flatten();
         let credentials = credentials.iter().filter(|_| level >= level::SAFE_DEFAULTS);
 
         let amendments: Vec<_> = past_trial.chain(credentials).collect();
@@ -197,42 +196,17 @@ impl Edited {
     }
 
     fn of(
-        written: Vec<SettingEdit>,
+        mut edits: Vec<SettingEdit>,
         note: &str,
         keeps_connected: bool,
         settings: &Settings,
     ) -> Result<Self, Failure> {
-        Self::with_default(Hashing::New, written, note, keeps_connected, settings)
-    }
-
-    /// Restores the readable passwords if a cluster at feature level `level` cannot store hashes.
-    pub(super) fn fit_passwords(&mut self, level: u32, settings: &Settings) -> Result<(), Failure> {
-        if level < level::ACCOUNTS {
-            *self = Self::with_default(
-                Hashing::Off,
-                std::mem::take(&mut self.written),
-                "",
-                false,
-                settings,
-            )?;
-        }
-        Ok(())
-    }
-
-    fn with_default(
-        default: Hashing,
-        written: Vec<SettingEdit>,
-        note: &str,
-        keeps_connected: bool,
-        settings: &Settings,
-    ) -> Result<Self, Failure> {
-        if let Some(SettingEdit { name, .. }) = written.iter().find(|it| it.is_amendment()) {
+        if let Some(SettingEdit { name, .. }) = edits.iter().find(|it| it.is_amendment()) {
             let message = format!("nothing has changed: {name:?} is not the name of a setting");
             return Err(Failure::of(FailureCode::ConfigInvalid, &message, "correct the name"));
         }
 
-        let mut edits = written.clone();
-        let mut ordered = hashes::convert(settings, &mut edits, default);
+        let mut ordered = hashes::convert(settings, &mut edits);
         ordered.extend(settings.prepare(&edits, note).map_err(|it| too_large(&it.to_string()))?);
 
         let change = |edit: &SettingEdit| {
@@ -246,7 +220,7 @@ impl Edited {
         let (result, changes) = (settings.after(&ordered), edits.iter().map(change).collect());
         let mut credentials = keys::amendments(&edits, [settings.active(), &result]);
         credentials.extend(kept::amendments(settings, &result, &edits, keeps_connected));
-        Ok(Self { edits: Arc::new(ordered), result, changes, written, credentials })
+        Ok(Self { edits: Arc::new(ordered), result, changes, credentials })
     }
 
     /// Returns the edits without the amendments before them.
@@ -254,22 +228,8 @@ impl Edited {
         &self.edits[self.edits.partition_point(SettingEdit::is_amendment)..]
     }
 
-    /// Checks that the hashing of passwords, which cannot be undone, is possible and permanent.
-    pub(super) fn check_hashing(
-        &self,
-        active: &SettingMap,
-        is_trial: bool,
-        level: u32,
-    ) -> Result<(), Failure> {
-        if level < level::ACCOUNTS && self.edits.first().is_some_and(SettingEdit::is_amendment) {
-            let message = format!(
-                "nothing has changed: hashed passwords need feature level {}",
-                level::ACCOUNTS
-            );
-            let next_action = "finish the upgrade of all members (see `holdfast cluster status`)";
-            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
-        }
-
+    /// Checks that the hashing of passwords, which cannot be undone, is permanent.
+    pub(super) fn check_hashing(&self, active: &SettingMap, is_trial: bool) -> Result<(), Failure> {
         let hashes_all = |settings| Hashing::of(settings) == Hashing::All;
         if is_trial && hashes_all(active) != hashes_all(&self.result) {
             let message = "nothing has changed: a trial cannot change hash_passwords, because hashing cannot be rolled back";
@@ -279,34 +239,13 @@ impl Edited {
         Ok(())
     }
 
-    /// Checks the edited configuration against the size limits of a cluster at feature level
-    /// `level`.
-    pub(super) fn check_size(&self, level: u32) -> Result<(), Failure> {
+    /// Checks the edited configuration against the size limits.
+    pub(super) fn check_size(&self) -> Result<(), Failure> {
         let count = self.edits.len().saturating_add(self.credentials.len());
-        let excess = |level| SettingsLimits::at(level).excess(count, &self.result);
-        if let Some(excess) = excess(level::LEVEL) {
-            return Err(too_large(&excess));
+        match SettingsLimits::MAX.excess(count, &self.result) {
+            Some(excess) => Err(too_large(&excess)),
+            None => Ok(()),
         }
-        let removes_target =
-            self.edits.iter().any(|it| it.to.is_none() && it.name.starts_with("target."));
-        if level < level::NAT
-            && removes_target
-            && self.result.with_prefix("target.").next().is_none()
-        {
-            let message = format!(
-                "nothing has changed: a configuration without targets needs feature level {}",
-                level::NAT
-            );
-            let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or keep one target";
-            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
-        }
-        let Some(excess) = excess(level) else { return Ok(()) };
-        let message = format!(
-            "nothing has changed: {excess} at feature level {level}; larger configurations need feature level {}",
-            level::SERVICES
-        );
-        let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or make the configuration smaller";
-        Err(Failure::of(FailureCode::FeatureLevel, &message, next_action))
     }
 }
 
@@ -338,11 +277,9 @@ impl Parts {
 
     /// Returns the next batch of configuration edits, which fits into one log entry and is applied
     /// in about a millisecond.
-    pub(super) fn take(&mut self, level: u32) -> SettingsCommand {
-        // An owner of an earlier release accepts only a few parts.
-        let most = if level >= level::SERVICES { limits::SETTINGS_PART_EDITS } else { usize::MAX };
+    pub(super) fn take(&mut self) -> SettingsCommand {
         let (mut edits, mut bytes) = (Vec::new(), 0_usize);
-        for edit in self.edits.iter().skip(self.taken).take(most) {
+        for edit in self.edits.iter().skip(self.taken).take(limits::SETTINGS_PART_EDITS) {
             let text = edit.to.as_ref().map_or(0, |setting| setting.text().len());
             bytes += text + edit.name.len() + limits::SETTING_FRAME_BYTES;
             if bytes > limits::SETTINGS_PART_BYTES && !edits.is_empty() {
@@ -382,43 +319,26 @@ mod tests {
     }
 
     #[test]
-    fn last_target_cannot_be_removed_while_older_members_need_one() {
-        let edits = Arc::new(vec![SettingEdit { name: "target.old".to_owned(), to: None }]);
-        let leaving = |count| Edited { edits: Arc::clone(&edits), ..list("target", count) };
-        assert!(leaving(0).check_size(level::NAT - 1).is_err());
-        assert_eq!(leaving(1).check_size(level::NAT - 1), Ok(()));
-        assert_eq!(leaving(0).check_size(level::NAT), Ok(()));
-    }
-
-    #[test]
-    fn too_many_connections_or_users_are_refused_with_the_limit_of_the_cluster_feature_level() {
-        let before = level::SERVICES - 1;
-        for (kind, small, large) in
-            [("connection", 1_024, CONNECTIONS_MAX), ("user", 2_048, USERS_MAX)]
-        {
-            assert_eq!(list(kind, small).check_size(before), Ok(()));
-            let early = list(kind, small + 1).check_size(before).unwrap_err();
-            let expected = format!("{kind}s, and the limit is {small} at feature level 16; larger");
-            assert!(early.message.contains(&expected), "{early:?}");
-            assert_eq!(list(kind, large).check_size(level::SERVICES), Ok(()));
-            let beyond = list(kind, large + 1).check_size(level::SERVICES).unwrap_err();
-            let expected = format!("{} {kind}s, and the limit is {large}", large + 1);
+    fn too_many_connections_or_users_are_refused() {
+        for (kind, most) in [("connection", CONNECTIONS_MAX), ("user", USERS_MAX)] {
+            assert_eq!(list(kind, most).check_size(), Ok(()));
+            let beyond = list(kind, most + 1).check_size().unwrap_err();
+            let expected = format!("{} {kind}s, and the limit is {most}", most + 1);
             assert!(beyond.message.ends_with(&expected), "{beyond:?}");
         }
     }
 
     #[test]
-    fn hashing_needs_its_feature_level_and_no_trial_and_clients_cannot_amend() {
+    fn hashing_cannot_be_on_trial_and_clients_cannot_amend() {
         let history = History::of(&["user.a: password='1'"]);
         let edited = |change| Edited::of(history.edits(change), "", false, history.settings());
         let hashing = edited("ike.hash_passwords: hash_passwords=true").unwrap();
-        let refusal = |is_trial, level| {
-            hashing.check_hashing(history.settings().active(), is_trial, level).err()?.known_code()
+        let refusal = |is_trial| {
+            hashing.check_hashing(history.settings().active(), is_trial).err()?.known_code()
         };
 
-        assert_eq!(refusal(false, level::ACCOUNTS), None);
-        assert_eq!(refusal(false, level::HISTORY), Some(FailureCode::FeatureLevel));
-        assert_eq!(refusal(true, level::ACCOUNTS), Some(FailureCode::NotApplicable));
+        assert_eq!(refusal(false), None);
+        assert_eq!(refusal(true), Some(FailureCode::NotApplicable));
         assert!(edited("@active/user.a: password='2'").is_err());
     }
 
@@ -437,8 +357,7 @@ mod tests {
         let mut parts = Parts::new(1, Arc::clone(&all), ChangeMetadata::default());
         let mut joined = Vec::new();
         while !parts.is_done() {
-            let SettingsCommand::Propose { edits, is_last, .. } = parts.take(level::SERVICES)
-            else {
+            let SettingsCommand::Propose { edits, is_last, .. } = parts.take() else {
                 unreachable!()
             };
             assert!(edits.len() <= limits::SETTINGS_PART_EDITS);

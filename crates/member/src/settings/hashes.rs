@@ -95,15 +95,11 @@ fn hashed(setting: &Setting) -> Option<Setting> {
 
 /// Hashes the passwords in `edits` if their result asks for that, and drops the edits that then change
 /// nothing. Returns the amendments that must precede the edits.
-pub(super) fn convert(
-    settings: &Settings,
-    edits: &mut Vec<SettingEdit>,
-    default: Hashing,
-) -> Vec<SettingEdit> {
+pub(super) fn convert(settings: &Settings, edits: &mut Vec<SettingEdit>) -> Vec<SettingEdit> {
     let active = settings.active();
     let switch = edits.iter().rfind(|it| it.name == HASH_PASSWORDS);
     let option = switch.map_or_else(|| active.get(HASH_PASSWORDS), |it| it.to.as_ref());
-    let hashing = Hashing::chosen(option).unwrap_or(default);
+    let hashing = Hashing::chosen(option).unwrap_or(Hashing::New);
 
     edits.retain_mut(|SettingEdit { name, to }| {
         let is_hashed = hashing != Hashing::Off && name.starts_with("user.");

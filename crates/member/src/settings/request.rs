@@ -173,7 +173,7 @@ impl Forwarded {
         let Some(mut sending) = self.sending.take_if(|it| it.next.1 <= now) else { return };
         let Sending { number, owner, next: (place, _), .. } = sending;
         // Without one of its parts, the request times out.
-        if let Ok(part) = encoded(owner, sending.parts.take(cx.level())) {
+        if let Ok(part) = encoded(owner, sending.parts.take()) {
             cx.out.send(owner.member, &MemberMessage::SettingsPart { number, place, part });
         }
         if sending.parts.is_done() {
@@ -232,7 +232,7 @@ impl Keeper {
             is_tracked: false,
             is_rollback: (cx.level() >= level::MACHINE).then_some(change.back_to.is_some()),
             author: author_at(cx, &request.author),
-            keeps_trial: change.may_keep_trial(cx.level()),
+            keeps_trial: change.keeps_trial(),
             file_id: if cx.level() >= level::HISTORY { change.file_id } else { 0 },
         };
         // If this member lags, the owner refuses the change because it names an outdated revision.
@@ -259,9 +259,8 @@ impl Keeper {
             return Err(Failure::temporary(super::OVERTAKEN));
         }
         let edited = change.edited.as_mut().map_err(|failure| failure.clone())?;
-        edited.fit_passwords(cx.level(), &settings)?;
-        edited.check_size(cx.level())?;
-        edited.check_hashing(settings.active(), metadata.confirm_within_s > 0, cx.level())?;
+        edited.check_size()?;
+        edited.check_hashing(settings.active(), metadata.confirm_within_s > 0)?;
         if is_plan {
             let (changes, result) = (std::mem::take(&mut edited.changes), edited.result.clone());
             return self.begin_plan(cx, operator, changes, result, metadata.keep_connected);
@@ -284,7 +283,7 @@ impl Keeper {
         if self.forwarded.sending.is_some() {
             return Err(Failure::temporary("another configuration change is in progress"));
         }
-        let first = parts.take(cx.level());
+        let first = parts.take();
         if parts.is_done() {
             return self.submit(cx, now, operator, first, remark);
         }

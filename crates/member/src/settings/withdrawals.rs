@@ -134,7 +134,6 @@ fn is_renamed((from, old): (&str, &Setting), (to, new): (&str, &Setting)) -> boo
 mod tests {
     use super::super::history::rollback;
     use super::super::history::testing::History;
-    use holdfast_cluster::level;
 
     const START: &str = "ike.hash_passwords: hash_passwords=false; a: x=1; connection.c: psk='1'; user.u: expires='2030-06-30', password='1'";
 
@@ -194,11 +193,10 @@ mod tests {
             "user.u: expires='2030-06-30T23:00:00-05:00', password='1'",
             "connection.c: disabled=false, psk='1'",
         ] {
-            assert!(!history.prepare(change).keeps_trial(level::LEVEL), "{change}");
+            assert!(!history.prepare(change).keeps_trial(), "{change}");
         }
 
-        let amending = history.prepare("user.v: password='2'");
-        assert!(amending.keeps_trial(level::ACCOUNTS) && !amending.keeps_trial(level::HISTORY));
+        assert!(history.prepare("user.v: password='2'").keeps_trial());
     }
 
     #[test]

@@ -532,7 +532,6 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         succession: setup.succession.clone(),
         settings_generation: 0,
         file_settings: SettingMap::new(),
-        option_above: holdfast_config::option_above,
     };
     let file = if setup.shared_settings { settings_of(&config) } else { SettingMap::new() };
     let mut config = MemberConfig { file_settings: file, ..config };

@@ -203,10 +203,8 @@ fn ike_sas(world: &World, member: MemberId) -> Vec<IkeSpi> {
 
 #[test]
 fn failover_keeps_the_session_of_a_user_who_logged_in_again_after_a_password_change() {
-    for (level_max, restarts) in
-        [(level::LEVEL, false), (level::LEVEL, true), (level::SAFE_OPERATIONS - 1, false)]
-    {
-        let mut world = configured(Setup { users: true, level_max, ..Setup::default() });
+    for restarts in [false, true] {
+        let mut world = configured(Setup { users: true, ..Setup::default() });
         let at = owner(&world);
         change(&mut world, at, edit("user.user0", Some("another one")));
         world.run_until(1_000, |world| connected_peers(world) == 0).expect("cut off");
@@ -222,15 +220,15 @@ fn failover_keeps_the_session_of_a_user_who_logged_in_again_after_a_password_cha
         }
         world.kill(owner(&world));
         world.run_for_ms(1_500);
-        assert_eq!((ike_sas(&world, owner(&world)), before.len()), (before, 1), "{level_max}");
+        assert_eq!((ike_sas(&world, owner(&world)), before.len()), (before, 1), "{restarts}");
         assert_invariants(&mut world);
     }
 }
 
 #[test]
 fn new_owner_disconnects_a_removed_user_whom_the_dead_owner_had_not_disconnected_yet() {
-    for (level_max, restarts) in [(level::LEVEL, true), (level::SAFE_OPERATIONS - 1, false)] {
-        let mut world = configured(Setup { users: true, peers: 2, level_max, ..Setup::default() });
+    for restarts in [false, true] {
+        let mut world = configured(Setup { users: true, peers: 2, ..Setup::default() });
         let (first, standbys) = (owner(&world), others(&world));
         world.ask(first, OperatorRequest::ChangeSettings(Box::new(edit("user.user0", None))));
         // The owner dies in the step in which it uses the revision, before its deletion is
@@ -250,7 +248,7 @@ fn new_owner_disconnects_a_removed_user_whom_the_dead_owner_had_not_disconnected
         world.run_for_ms(3_000);
         assert!(all_use(&world, 2));
         let connected = world.peers().iter().map(Peer::is_connected).collect::<Vec<_>>();
-        assert_eq!(connected, [false, true], "{level_max}");
+        assert_eq!(connected, [false, true], "{restarts}");
     }
 }
 
@@ -406,53 +404,42 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
 
 #[test]
 fn user_removed_during_a_trial_stays_removed_and_the_trial_keeps_its_deadline() {
-    for (level_max, weight_after) in [(level::HISTORY, 1), (level::HISTORY - 1, 7)] {
-        let mut world = configured(Setup { level_max, ..Setup::default() });
-        let at = others(&world)[0];
-        change(&mut world, at, edit("user.ann", Some("hush")));
-        change(
-            &mut world,
-            at,
-            SettingsRequest { confirm_within_s: 2, ..edit("target.t1", Some("7")) },
-        );
+    let mut world = configured(Setup::default());
+    let at = others(&world)[0];
+    change(&mut world, at, edit("user.ann", Some("hush")));
+    change(&mut world, at, SettingsRequest { confirm_within_s: 2, ..edit("target.t1", Some("7")) });
 
-        world.run_for_ms(1_500);
-        change(&mut world, at, edit("user.ann", None));
-        world.run_for_ms(800);
+    world.run_for_ms(1_500);
+    change(&mut world, at, edit("user.ann", None));
+    world.run_for_ms(800);
 
-        let after = settings(&mut world, at).settings;
-        assert!(after.as_of(3).unwrap().contains_key("user.ann"));
-        assert!(!after.active().contains_key("user.ann"));
-        assert_eq!(weight(&mut world, at), weight_after);
-    }
+    let after = settings(&mut world, at).settings;
+    assert!(after.as_of(3).unwrap().contains_key("user.ann"));
+    assert!(!after.active().contains_key("user.ann"));
+    assert_eq!(weight(&mut world, at), 1);
 }
 
 #[test]
 fn config_change_reports_whether_it_extends_or_confirms_an_unconfirmed_change() {
-    for (level_max, second, weight_after) in [
-        (level::LEVEL, "extends the trial of revision 2", 1),
-        (level::SAFE_OPERATIONS - 1, "confirms revision 2", 7),
-    ] {
-        let mut world = configured(Setup { level_max, ..Setup::default() });
-        let (first, other) = (owner(&world), others(&world)[0]);
-        let reply_text = |world: &mut World, at, confirm_within_s, text| {
-            let wish = SettingsRequest { confirm_within_s, ..edit("target.t1", Some(text)) };
-            let OperatorReply::Done(done) = change(world, at, wish) else { panic!("refused") };
-            world.run_for_ms(20);
-            done.text
-        };
-        assert_eq!(reply_text(&mut world, first, 1, "7"), "revision 2 is in force");
-        let text = reply_text(&mut world, other, 1, "9");
-        assert!(text.contains(second), "{text}");
-        world.run_for_ms(1_200);
-        assert_eq!(weight(&mut world, other), weight_after);
+    let mut world = configured(Setup::default());
+    let (first, other) = (owner(&world), others(&world)[0]);
+    let reply_text = |world: &mut World, at, confirm_within_s, text| {
+        let wish = SettingsRequest { confirm_within_s, ..edit("target.t1", Some(text)) };
+        let OperatorReply::Done(done) = change(world, at, wish) else { panic!("refused") };
+        world.run_for_ms(20);
+        done.text
+    };
+    assert_eq!(reply_text(&mut world, first, 1, "7"), "revision 2 is in force");
+    let text = reply_text(&mut world, other, 1, "9");
+    assert!(text.contains("extends the trial of revision 2"), "{text}");
+    world.run_for_ms(1_200);
+    assert_eq!(weight(&mut world, other), 1);
 
-        reply_text(&mut world, other, 1, "3");
-        let text = reply_text(&mut world, first, 0, "4");
-        assert!(text.contains("confirms revision 5"), "{text}");
-        world.run_for_ms(1_200);
-        assert_eq!(weight(&mut world, other), 4);
-    }
+    reply_text(&mut world, other, 1, "3");
+    let text = reply_text(&mut world, first, 0, "4");
+    assert!(text.contains("confirms revision 5"), "{text}");
+    world.run_for_ms(1_200);
+    assert_eq!(weight(&mut world, other), 4);
 }
 
 #[test]

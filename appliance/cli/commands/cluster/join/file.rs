@@ -14,7 +14,7 @@ use crate::common::preflight;
 use crate::common::socket_access::find_group;
 use crate::config::edit::{Editor, Entry, number};
 use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT};
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{
     addresses, cluster, cluster_member, dpdk, inside, log, member, outside, targets,
 };

@@ -65,7 +65,7 @@ impl History {
 
     pub(crate) fn submit(&mut self, change: RequestedSettings) {
         let change = PreparedChange::of(change, "", 0, false, self.settings());
-        let keeps_trial = change.may_keep_trial(level::LEVEL);
+        let keeps_trial = change.keeps_trial();
         let edits = change.proposed_edits(level::LEVEL).unwrap().to_vec();
         self.commit(edits, ChangeMetadata { keeps_trial, is_tracked: true, ..Default::default() });
     }
