@@ -37,6 +37,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-worker", 3),
     ("holdfast-member", 4),
     ("holdfast-config", 5),
+    ("holdfast-control", 6),
     ("holdfast-convert", 6),
     ("holdfast-plan", 7),
     ("holdfast", 8),

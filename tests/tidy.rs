@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// The sans-I/O ("pure") crates, which get time, randomness and I/O as arguments.
 const PURE: &[&str] = &[
-    "api", "bgp", "cluster", "crypto", "datapath", "eap", "ike", "ipsec", "maglev", "member",
-    "marks", "options", "packet", "pki", "plan", "replica",
+    "api", "bgp", "cluster", "control", "crypto", "datapath", "eap", "ike", "ipsec", "maglev",
+    "member", "marks", "options", "packet", "pki", "plan", "replica",
 ];
 
 /// Identifiers for I/O, clocks and the like that a sans-I/O ("pure") crate must not use outside its

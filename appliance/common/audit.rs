@@ -71,7 +71,7 @@ fn names_of(uid: Option<u32>, login_uid: Option<u32>, use_name_service: bool) ->
 /// A caller whose names another thread looks up. All clones share the result.
 #[derive(Debug, Clone)]
 pub(crate) struct NameLookup {
-    caller: Caller,
+    pub(crate) caller: Caller,
     names: Arc<OnceLock<Names>>,
 }
 
@@ -90,11 +90,11 @@ impl NameLookup {
         self.names.get().is_some()
     }
 
-    /// Adds what is known about the caller to an encoded request.
-    pub(crate) fn wrap(&self, request: Vec<u8>) -> ForwardedRequest {
+    /// Returns what is known about the caller, for a request that goes to the owner.
+    pub(crate) fn identity(&self) -> ForwardedRequest {
         let Caller { uid, pid, login_uid } = self.caller;
         let (user, login_user) = self.names.get().cloned().unwrap_or_default();
-        ForwardedRequest { request, uid, pid, login_uid, user, login_user }
+        ForwardedRequest { request: Vec::new(), uid, pid, login_uid, user, login_user }
     }
 }
 

@@ -11,6 +11,7 @@
 
 use crate::common::handover::{Pinned, User};
 use crate::config::Member;
+pub use holdfast_control::Access;
 use mio::net::UnixListener;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind, Read};
@@ -21,31 +22,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The access level of the clients of a control socket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// A client of the control socket may make all requests, including changes.
-    Full,
-    /// A client of the control socket may only make queries, which cannot reveal keys or captured
-    /// packets.
-    ReadOnly,
-    /// A client has only the rights of the API token in each request.
-    Web,
-}
-
-impl Access {
-    /// All levels, in the order in which their clients are served.
-    pub const ALL: [Self; 3] = [Self::Full, Self::ReadOnly, Self::Web];
-
-    /// Returns the Unix group that gets this level of access to the control socket unless the
-    /// configuration names another. The packages create this group.
-    #[must_use]
-    pub const fn default_group(self) -> &'static str {
-        match self {
-            Self::Full => "holdfast",
-            Self::ReadOnly => "holdfast-read",
-            Self::Web => "holdfast-web",
-        }
+/// Returns the Unix group that gets `access` to the control socket unless the configuration names
+/// another. The packages create this group.
+const fn default_group(access: Access) -> &'static str {
+    match access {
+        Access::Full => "holdfast",
+        Access::ReadOnly => "holdfast-read",
+        Access::Web => "holdfast-web",
     }
 }
 
@@ -65,7 +48,7 @@ pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
         Access::ReadOnly => &member.read_group,
         Access::Web => &None,
     };
-    (requested.as_deref().unwrap_or(access.default_group()), requested.is_some())
+    (requested.as_deref().unwrap_or(default_group(access)), requested.is_some())
 }
 
 /// Creates the setgid directories from which an unprivileged daemon's sockets inherit their groups.

@@ -6,6 +6,8 @@
 //!          <--frame-- Server::answer        (id, response) <--
 //! ```
 //!
+//! `holdfast-control` decides who may make a request, and forwards it to the owner where necessary.
+//!
 //! Guarantees:
 //! * The server never blocks on a client.
 //! * A client has one open request at a time, and its socket is not read until the response is
@@ -22,21 +24,18 @@
 pub(crate) mod audit;
 mod capture;
 mod connection;
-mod forward;
-mod relay;
+mod requests;
 mod reserve;
 mod settings;
-mod standing;
 mod status;
-mod tokens;
 
 pub use capture::{CaptureParams, parse_capture};
-pub(crate) use relay::is_relay_message;
+pub use holdfast_control::frame;
+pub(crate) use requests::Task;
 pub use settings::{DigestKeys, foreign_digest, settings_request, shown_revisions, shown_settings};
 pub use status::{Context, refusal, reply};
-pub(crate) use tokens::{Authority, Bearer, refuse_shards, unauthenticated};
 
-use crate::common::audit::{AuditRecord, AuditResult, Caller};
+use crate::common::audit::{AuditRecord, Caller};
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
 use crate::common::log;
@@ -44,22 +43,21 @@ pub use crate::common::socket_access::Access;
 use crate::common::socket_access::{allow_group_in_dir, bind_for, create_private_dir, find_group};
 use audit::{AuditTrail, CONFIG_CHANGE};
 use connection::{Connection, Progress, State};
-use forward::Obstacle;
 use holdfast_api::{
-    Failure, FailureCode, Refusal, Request, RequestKind, Response, ResponseKind, encode_frame,
-    readers_socket, web_socket,
+    Failure, FailureCode, Refusal, Request, ResponseKind, readers_socket, web_socket,
 };
+use holdfast_control::{Control, LARGE_REQUEST_BYTES, not_understood, only_for_readers};
+use holdfast_member::OperatorRequest;
 use holdfast_packet::Nanos;
 use mio::net::{UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 use prost::Message;
-use relay::Relay;
+use requests::{Client, INBOX};
 use reserve::Reserve;
-use standing::Standing;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -95,13 +93,6 @@ pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
 /// and shorter than the CLI's timeout.
 const RECORD_TIMEOUT_MS: u64 = 4_000;
 
-/// The size from which a request is decoded on another thread, because decoding a whole
-/// configuration takes milliseconds. Only a change of the configuration is this large.
-const LARGE_REQUEST_BYTES: usize = 256 * 1024;
-
-/// The length of the prefix of a frame.
-const LENGTH_BYTES: usize = 4;
-
 /// The server of the daemon's Unix control sockets, with its connected clients.
 #[derive(Debug)]
 pub struct Server {
@@ -111,8 +102,9 @@ pub struct Server {
     /// The read-only control socket, once a Unix group has been given access to it.
     readers: Option<UnixListener>,
     web: Option<UnixListener>,
-    relay: Relay,
-    standing: Standing,
+    pub(crate) control: Control<Client>,
+    /// The outputs of `control` that wait for the end of the turn.
+    tasks: Vec<Task>,
     registry: Registry,
     first_token: usize,
     clients: BTreeMap<Token, Connection>,
@@ -134,7 +126,6 @@ pub struct Server {
     evictions: u64,
     /// The numbers of failed requests, by the name of their `FailureCode`.
     failures: BTreeMap<&'static str, u64>,
-    next_request: u64,
     next_client: u64,
     /// The large control socket requests that are not decoded yet, by ID. Each client has at most
     /// one.
@@ -162,8 +153,8 @@ impl Server {
             listener,
             readers: None,
             web: None,
-            relay: Relay::default(),
-            standing: Standing::default(),
+            control: Control::default(),
+            tasks: Vec::new(),
             registry,
             first_token,
             clients: BTreeMap::new(),
@@ -177,7 +168,6 @@ impl Server {
             accept_failures: 0,
             evictions: 0,
             failures: BTreeMap::new(),
-            next_request: 0,
             next_client: 0,
             large: Vec::new(),
             clock: clock::now,
@@ -246,7 +236,7 @@ impl Server {
     /// calls is charged to the client whose request the first call returned. `None` can also mean
     /// that the clients' share of CPU time is used up: [`Server::poll_timeout`] then says when to
     /// go on.
-    pub fn poll_request(&mut self) -> Option<(u64, RequestKind)> {
+    pub fn poll_request(&mut self) -> Option<(u64, OperatorRequest)> {
         loop {
             let now = (self.clock)();
             self.end_step(now);
@@ -272,39 +262,10 @@ impl Server {
         self.large.pop()
     }
 
-    /// Returns the ID of the control socket client that waits for the response to `request`.
-    #[must_use]
-    pub fn client_of_request(&self, request: u64) -> Option<u64> {
-        let client = self.clients.values().find(|client| client.open_request() == Some(request));
-        client.map(|client| client.number)
-    }
-
-    /// Returns the access level of the control socket client that waits for the answer to a
-    /// request, or `None` if that client was closed.
-    #[must_use]
-    pub fn access_of_request(&self, request: u64) -> Option<Access> {
-        let client = self.clients.values().find(|client| client.open_request() == Some(request));
-        client.map(|client| client.access)
-    }
-
-    /// Returns the local process that waits for the response to a control socket request.
-    #[must_use]
-    pub fn caller_of_request(&self, request: u64) -> Option<Caller> {
-        let client = self.clients.values().find(|client| client.open_request() == Some(request));
-        client.map(|client| client.caller)
-    }
-
     /// Returns whether a control socket client is still connected.
     #[must_use]
     pub fn is_connected(&self, client: u64) -> bool {
         self.clients.values().any(|known| known.number == client)
-    }
-
-    /// Returns whether the client that sent `request` has not closed its socket since.
-    pub fn is_awaited(&mut self, request: u64) -> bool {
-        let client = self.clients.values_mut().find(|it| it.open_request() == Some(request));
-        // A read could not tell a closed socket from one whose client has only finished sending.
-        client.is_some_and(|it| it.stream.write(&[]).is_ok())
     }
 
     /// Returns the numbers of failed requests by code.
@@ -318,82 +279,6 @@ impl Server {
         self.failures.iter().map(count).collect()
     }
 
-    fn count_failure(&mut self, response: &ResponseKind) {
-        if let ResponseKind::Failure(failure) = response {
-            let code = failure.known_code().map_or("unknown", FailureCode::name);
-            *self.failures.entry(code).or_default() += 1;
-        }
-    }
-
-    /// Updates what the responses say about the origin of their data.
-    pub(crate) fn observe(
-        &mut self,
-        now: Nanos,
-        state: &holdfast_cluster::State,
-        authority: Authority,
-    ) {
-        self.standing.observe(now, state, authority);
-    }
-
-    /// Returns whether this member has contact with the owner, but may lack its recent changes.
-    pub(crate) fn is_behind(&self, now: Nanos) -> bool {
-        self.standing.is_behind(now)
-    }
-
-    /// Answers a control socket request, unless its client has gone. `now` is the time at which the
-    /// controller began to build the answer.
-    pub fn answer(&mut self, now: Nanos, request: u64, mut kind: ResponseKind) {
-        // The user need not go to another member, because this one forwards once there is an owner.
-        if let ResponseKind::Failure(failure) = &mut kind
-            && failure.known_code() == Some(FailureCode::NotOwner)
-            && self.obstacle_of(request) == Some(Obstacle::NoOwner)
-        {
-            *failure = forward::no_owner();
-        }
-
-        self.audit.respond(request, &kind);
-        self.count_failure(&kind);
-        self.answer_with_frame(now, request, frame(kind));
-    }
-
-    /// Answers a control socket request like [`Self::answer`], with a response that [`frame`] has
-    /// encoded.
-    pub fn answer_with_frame(&mut self, now: Nanos, request: u64, mut frame: Vec<u8>) {
-        let mut provenance = self.standing.provenance(now);
-        if provenance.warning.is_empty() && self.obstacle_of(request).is_some() {
-            provenance.warning = forward::INCOMPLETE.to_owned();
-        }
-
-        extend_frame(&mut frame, &provenance);
-        self.deliver(now, request, frame);
-    }
-
-    fn deliver(&mut self, now: Nanos, request: u64, frame: Vec<u8>) {
-        let receipt = self.audit.receipt(request);
-        self.audit.finish(request, AuditResult::Ok, "");
-        if let Some(access) = self.relay.respond(request, &frame) {
-            return self.charge_answer(now, access);
-        }
-        let client = self.clients.iter_mut().find(|(_, it)| it.open_request() == Some(request));
-        let Some((&token, client)) = client else { return };
-        if let Some(receipt) = receipt {
-            (client.state, client.last_active) = (State::Recording(receipt, frame), now);
-            return;
-        }
-        let access = client.access;
-        self.send(now, token, frame);
-        self.charge_answer(now, access);
-    }
-
-    /// Charges for an answer that had to wait for workers or other members, and so is not part of a
-    /// step.
-    fn charge_answer(&mut self, now: Nanos, access: Access) {
-        if self.step.is_none() {
-            let ended = (self.clock)();
-            self.queue(access).charge(now, ended);
-        }
-    }
-
     /// Returns when [`Server::poll_request`] or [`Server::handle_timeout`] has work without a
     /// further event.
     #[must_use]
@@ -405,6 +290,7 @@ impl Server {
             self.reading_queue.due(),
             self.web_queue.due(),
             self.accept_again,
+            self.control.poll_timeout(),
         ];
         silent.chain(work.into_iter().flatten()).min()
     }
@@ -540,49 +426,51 @@ impl Server {
 
     /// Reads from or writes to a control socket client once, and returns the client's request if a
     /// complete request for the controller has arrived.
-    fn serve(&mut self, now: Nanos, access: Access, token: Token) -> Option<(u64, RequestKind)> {
-        if token == relay::TOKEN {
-            return self.next_relayed(now, access);
+    fn serve(
+        &mut self,
+        now: Nanos,
+        access: Access,
+        token: Token,
+    ) -> Option<(u64, OperatorRequest)> {
+        if token == INBOX {
+            let request = self.control.poll_inbox(now, access);
+            self.follow_control(now);
+            return request;
         }
+
         let client = self.clients.get_mut(&token)?;
+        let caller = client.caller;
         let refusal = match client.step(now) {
             Ok(Progress::Request(bytes))
-                if bytes.len() >= LARGE_REQUEST_BYTES && client.access == Access::Full =>
+                if bytes.len() >= LARGE_REQUEST_BYTES && access == Access::Full =>
             {
-                self.next_request = self.next_request.wrapping_add(1);
-                client.state = State::Asking(self.next_request);
+                let id = self.open(token)?;
                 let details = serde_json::json!({ "bytes": bytes.len() });
-                let record = AuditRecord::new(Some(client.caller), CONFIG_CHANGE, details);
-                self.audit.begin(now, self.next_request, record);
-                self.large.push((self.next_request, bytes));
+                self.audit.begin(now, id, AuditRecord::new(Some(caller), CONFIG_CHANGE, details));
+                self.large.push((id, bytes));
                 return None;
             }
             Ok(Progress::Request(bytes)) => {
-                match Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
-                    Some(kind) if accepts(client.access, &kind) => {
-                        self.next_request = self.next_request.wrapping_add(1);
-                        client.state = State::Asking(self.next_request);
-                        self.audit.request(now, self.next_request, client.caller, &kind);
-                        return Some((self.next_request, kind));
+                let request = Request::decode(bytes.as_slice()).ok().and_then(|it| it.kind);
+                match request.map(|kind| (access.check(&kind), kind)) {
+                    Some((Ok(()), kind)) => {
+                        let id = self.open(token)?;
+                        self.audit.request(now, id, caller, &kind);
+                        return Some((id, OperatorRequest::Api(kind)));
                     }
-                    Some(kind) => {
-                        self.audit.deny(now, client.caller, Some(&kind));
-                        match client.access {
-                            Access::Web => {
-                                ResponseKind::Failure(unauthenticated("the request has no token"))
-                            }
-                            _ => only_for_readers(),
-                        }
+                    Some((Err(refusal), kind)) => {
+                        self.audit.deny(now, caller, Some(&kind));
+                        refusal
                     }
                     None => not_understood(),
                 }
             }
-            Ok(Progress::TooLong) if client.access == Access::Web => {
+            Ok(Progress::TooLong) if access == Access::Web => {
                 let message = format!("the request has more than {LARGE_REQUEST_BYTES} bytes");
-                refusal(FailureCode::ConfigTooLarge, &message, "use `holdfast config apply`")
+                Failure::of(FailureCode::ConfigTooLarge, &message, "use `holdfast config apply`")
             }
             Ok(Progress::TooLong) => {
-                self.audit.deny(now, client.caller, None);
+                self.audit.deny(now, caller, None);
                 only_for_readers()
             }
             progress => {
@@ -590,6 +478,8 @@ impl Server {
                 return None;
             }
         };
+
+        let refusal = ResponseKind::Failure(refusal);
         self.count_failure(&refusal);
         self.send(now, token, frame(refusal));
         None
@@ -625,6 +515,7 @@ impl Server {
 
     fn close(&mut self, token: Token) {
         if let Some(client) = self.clients.remove(&token) {
+            client.open_request().into_iter().for_each(|id| self.control.abandon(id));
             self.queue(client.access).retain(|queued| queued != token);
             self.reserve.recycle(client.stream);
         }
@@ -658,53 +549,6 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
-}
-
-/// Encodes a control API response as a frame, or encodes an error response instead if it is too
-/// long.
-#[must_use]
-pub fn frame(kind: ResponseKind) -> Vec<u8> {
-    encode_frame(&Response { kind: Some(kind) }).unwrap_or_else(|error| {
-        let failure = Failure::of(FailureCode::Internal, &error.to_string(), "");
-        let response = Response { kind: Some(ResponseKind::Failure(failure)) };
-        encode_frame(&response).unwrap_or_default()
-    })
-}
-
-/// Appends the fields of `message` to the message in a frame.
-fn extend_frame(frame: &mut Vec<u8>, message: &impl Message) {
-    // Doubling the capacity of a whole configuration would take the controller too long.
-    frame.reserve_exact(message.encoded_len());
-    frame.extend(message.encode_to_vec());
-
-    if let Some((prefix, body)) = frame.split_first_chunk_mut::<LENGTH_BYTES>() {
-        *prefix = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
-    }
-}
-
-/// Returns whether a socket takes a request. The owner checks a token afterwards.
-fn accepts(access: Access, request: &RequestKind) -> bool {
-    match (access, request) {
-        (Access::Full, _) | (Access::Web, RequestKind::WithToken(_) | RequestKind::Listener(_)) => {
-            true
-        }
-        (Access::Web, _) => false,
-        (Access::ReadOnly, RequestKind::WithToken(it)) => {
-            it.inner().is_some_and(|it| it.only_reads())
-        }
-        (Access::ReadOnly, _) => request.only_reads(),
-    }
-}
-
-fn only_for_readers() -> ResponseKind {
-    let message = "this user has read-only access, which does not allow making changes, showing keys or capturing packets";
-    let next_action = "run the command as root, or as a user in the group `holdfast`";
-    refusal(FailureCode::PermissionDenied, message, next_action)
-}
-
-fn not_understood() -> ResponseKind {
-    let next_action = "use `holdfast` from the same release as holdfastd";
-    refusal(FailureCode::Unsupported, "holdfastd does not support this request", next_action)
 }
 
 #[cfg(test)]

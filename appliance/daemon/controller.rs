@@ -33,7 +33,6 @@ mod kernel_ports;
 mod links;
 mod machine;
 mod outputs;
-mod relay;
 mod reload;
 mod repair;
 mod reporting;
@@ -404,7 +403,7 @@ impl Controller {
             self.handle_timeouts(was_due)?;
             self.advance_changes();
             self.advance_reviews()?;
-            self.advance_relay();
+            self.advance_forwarding();
             self.parts.records.write_audit(|| self.parts.server.audit.poll());
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
             if self.exit_at.is_some_and(|exit_at| exit_at <= clock::now()) {

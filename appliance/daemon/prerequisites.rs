@@ -17,6 +17,7 @@ use crate::daemon::settings::config_at_start;
 use holdfast_api::{
     ClusterStatus, FailureCode, Health, Problem, ProblemCode, RequestKind, ResponseKind, Status,
 };
+use holdfast_member::OperatorRequest;
 use holdfast_packet::Nanos;
 use std::io;
 use std::net::IpAddr;
@@ -178,7 +179,9 @@ fn serve(
         }
         while let Some((id, request)) = server.poll_request() {
             let answer = match request {
-                RequestKind::Status(_) => ResponseKind::Status(Box::new(status.clone())),
+                OperatorRequest::Api(RequestKind::Status(_)) => {
+                    ResponseKind::Status(Box::new(status.clone()))
+                }
                 _ => refused(),
             };
             server.answer(clock::now(), id, answer);

@@ -208,8 +208,7 @@ pub struct StartupState {
     pub started_settings: SettingMap,
     /// The active cluster-wide settings, or `None` while the replicated log has none.
     pub in_force: Option<SettingMap>,
-    /// The HMAC key for the digests of settings that are stored in the data directory, and for the
-    /// digests that earlier releases showed in place of secrets.
+    /// The HMAC key for the digests of settings that are stored in the data directory.
     pub seed: u64,
     /// The hash seeds for [`connection_digests`], which computes a digest of each IKE connection's
     /// settings.
@@ -250,7 +249,7 @@ impl SettingsReader {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let wake = Arc::new(wake);
-        let translator = SecretRedactor::start(startup.seed, wake.clone())?;
+        let translator = SecretRedactor::start(wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most three results per task.
         let (report, results) = mailbox();

@@ -1,6 +1,6 @@
 //! One client of the operator's sockets: its requests and answers as bytes.
 
-use super::{Access, Bearer, Obstacle};
+use super::Access;
 use crate::common::audit::{Caller, Receipt};
 use holdfast_api::{FRAME_BYTES_MAX, FrameReader};
 use holdfast_packet::Nanos;
@@ -24,10 +24,6 @@ pub(super) struct Connection {
     pub(super) access: Access,
     /// The process that connected to the control socket.
     pub(super) caller: Caller,
-    /// The token with which the open request is made, once the owner has accepted it.
-    pub(super) bearer: Option<Bearer>,
-    /// The reason why the open request was not forwarded to the owner.
-    pub(super) obstacle: Option<Obstacle>,
     pub(super) stream: UnixStream,
     pub(super) state: State,
     pub(super) last_active: Nanos,
@@ -72,17 +68,7 @@ impl Connection {
         now: Nanos,
     ) -> Self {
         let (state, reader) = (State::Receiving, FrameReader::default());
-        Self {
-            number,
-            access,
-            caller,
-            bearer: None,
-            obstacle: None,
-            stream,
-            state,
-            last_active: now,
-            reader,
-        }
+        Self { number, access, caller, stream, state, last_active: now, reader }
     }
 
     /// Returns the ID of a control socket client's request that the controller has not answered
@@ -142,7 +128,7 @@ impl Connection {
         *sent = sent.saturating_add(written);
         self.last_active = now;
         if *sent >= frame.len() {
-            (self.state, self.bearer, self.obstacle) = (State::Receiving, None, None);
+            self.state = State::Receiving;
         }
         Ok(Progress::More)
     }

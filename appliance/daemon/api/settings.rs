@@ -6,7 +6,7 @@
 
 use crate::config::shared::text_of;
 use holdfast_api as api;
-use holdfast_cluster::{Revision, Setting, SettingMap, Settings, level};
+use holdfast_cluster::{Revision, Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest, with_hashed_password};
@@ -24,17 +24,11 @@ const RECENT_REVISIONS: u64 = 50;
 #[derive(Debug)]
 pub struct DigestKeys {
     /// The cluster-wide random HMAC key for the digests that are shown in place of configured
-    /// secrets. It is in the replicated log, unless only owners of an earlier release have run.
+    /// secrets. It is in the replicated log once the cluster has had an owner.
     pub cluster: Option<SecretBytes>,
     /// This process's random HMAC key for the digests that are shown in place of configured
     /// secrets, used while the replicated log has no cluster-wide key.
     pub own: SecretBytes,
-    /// The HMAC key with which earlier releases computed the digests shown in place of configured
-    /// secrets. It can be derived from `ca.pem`, so such digests are accepted as input but never
-    /// shown.
-    pub legacy_seed: u64,
-    /// The cluster's feature level, which says which digests every member accepts.
-    pub level: u32,
 }
 
 impl DigestKeys {
@@ -42,8 +36,7 @@ impl DigestKeys {
     /// digest that operators see instead. `name` is the setting that contains the line.
     fn hide(&self, name: &str, line: &Statement<'_>) -> String {
         let secret = self.cluster.as_ref().unwrap_or(&self.own);
-        let of_hash = (self.level >= level::ACCOUNTS).then(|| hidden_as_hash(secret, name, line));
-        of_hash.flatten().unwrap_or_else(|| hidden_by(secret, name, line))
+        hidden_as_hash(secret, name, line).unwrap_or_else(|| hidden_by(secret, name, line))
     }
 
     /// Returns a lookup table for restoring secrets in a configuration that an operator submits. It
@@ -61,9 +54,6 @@ impl DigestKeys {
                     [Some(hidden_by(it, name, &line)), hidden_as_hash(it, name, &line)]
                 });
                 lines.extend(shown.flatten().map(|it| (it, line.text)));
-                let legacy =
-                    hidden(&line, &self.legacy_seed.to_be_bytes(), &[line.text.as_bytes()]);
-                lines.insert(legacy, line.text);
             }
         }
         lines
@@ -144,22 +134,17 @@ fn key_line<'a>(line: &Statement<'a>) -> Option<(&'static str, Statement<'a>)> {
     line.secret().map(|_| (prefix, rest))
 }
 
-/// Returns the line, such as `psk_digest = "..."`, that is shown in place of a configuration line
-/// with a secret. The digest is an HMAC of `covered` under `secret`. `line` must not have the
-/// `former_` prefix that marks a previous key.
-fn hidden(line: &Statement<'_>, secret: &[u8], covered: &[&[u8]]) -> String {
-    let shown = line.secret().unwrap_or_default();
-    let digest = PrfAlgorithm::HmacSha256.prf(secret, covered);
-    let digest = digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default();
-    format!("{shown}{DIGEST_SUFFIX} = \"{}\"", hex::encode(digest))
-}
-
+/// Returns the line, such as `psk_digest = "..."`, that is shown in place of a line with a secret in
+/// the setting `name`. `line` must not have the `former_` prefix that marks a previous key.
 fn hidden_by(secret: &SecretBytes, name: &str, line: &Statement<'_>) -> String {
     // The label keeps these digests apart from the keys for targets, which are derived from the
     // same secret.
     let length = (name.len() as u64).to_be_bytes();
     let covered: [&[u8]; 4] = [b"holdfast digest", &length, name.as_bytes(), line.text.as_bytes()];
-    hidden(line, secret.as_bytes(), &covered)
+    let digest = PrfAlgorithm::HmacSha256.prf(secret.as_bytes(), &covered);
+
+    let digest = digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default();
+    format!("{}{DIGEST_SUFFIX} = \"{}\"", line.secret().unwrap_or_default(), hex::encode(digest))
 }
 
 /// Returns the digest that a password will have as a hash, so that a saved file outlasts the conversion.
@@ -301,12 +286,7 @@ mod tests {
     }
 
     fn digests(secret: u8) -> DigestKeys {
-        DigestKeys {
-            cluster: Some([secret; 32][..].into()),
-            own: [0; 32][..].into(),
-            legacy_seed: 7,
-            level: level::ACCOUNTS,
-        }
+        DigestKeys { cluster: Some([secret; 32][..].into()), own: [0; 32][..].into() }
     }
 
     fn shown(with_keys: bool, secret: u8) -> String {
@@ -321,20 +301,13 @@ mod tests {
     fn digest_shown_for_a_psk_depends_on_an_hmac_key_and_the_setting_name() {
         let text = "password = \"hush\"\n";
         let alice = only("user.alice", text);
-        let of_earlier_release =
-            PrfAlgorithm::HmacSha256.prf(&7_u64.to_be_bytes(), &[text.trim_end().as_bytes()]);
-        let guess = format!(
-            "password_digest = \"{}\"\n",
-            hex::encode(&of_earlier_release.as_bytes()[..12])
-        );
         let (present, without_secret) = (digests(1), DigestKeys { cluster: None, ..digests(1) });
         for digests in [&present, &without_secret] {
             let shown = without_keys("user.alice", text, digests);
-            assert_ne!(shown, guess, "ca.pem is enough to test a password");
+            assert_ne!(shown, without_keys("user.alice", text, &self::digests(2)));
             assert_ne!(shown, without_keys("user.bob", text, digests));
             assert_eq!(with_keys(&shown, &present.lines(&alice)), Some(text.as_bytes().into()));
         }
-        assert_eq!(with_keys(&guess, &present.lines(&alice)), Some(text.as_bytes().into()));
     }
 
     #[test]
@@ -382,20 +355,12 @@ mod tests {
     }
 
     #[test]
-    fn digest_of_a_password_outlasts_an_upgrade_and_the_conversion_to_a_hash() {
+    fn digest_of_a_password_outlasts_the_conversion_to_a_hash() {
         let text = "password = \"hush\"\n";
-        let older =
-            without_keys("user.a", text, &DigestKeys { level: level::HISTORY, ..digests(1) });
-        let newer = without_keys("user.a", text, &digests(1));
-        assert_ne!(older, newer, "an older member knows no digest of a hash");
-        assert_eq!(
-            with_keys(&older, &digests(1).lines(&only("user.a", text))),
-            Some(text.as_bytes().into())
-        );
-
+        let readable = without_keys("user.a", text, &digests(1));
         let hashed = with_hashed_password(&text.as_bytes().into()).unwrap();
         let hashed = std::str::from_utf8(hashed.as_bytes()).unwrap();
-        assert_eq!(without_keys("user.a", hashed, &digests(1)), newer);
+        assert_eq!(without_keys("user.a", hashed, &digests(1)), readable);
     }
 
     #[test]

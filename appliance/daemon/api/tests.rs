@@ -7,8 +7,8 @@ use crate::common::fair_queue::TURN_STEPS_MAX;
 use crate::common::socket_access::{allow_group_in_dir, group_id, query_name_service};
 use crate::config::Member;
 use holdfast_api::{
-    ChangeSettings, Client as ApiClient, ClientError, Done, FrameReader, Handover, SettingsRequest,
-    StatusRequest,
+    ChangeSettings, Client as ApiClient, ClientError, Done, FrameReader, Handover, RequestKind,
+    Response, SettingsRequest, StatusRequest, encode_frame,
 };
 use mio::{Events, Poll};
 use std::cell::Cell;
@@ -61,11 +61,16 @@ impl Daemon {
         while !client.is_finished() {
             self.turn();
             while let Some((id, request)) = self.server.poll_request() {
-                self.server.answer(clock::now(), id, answer(request));
+                self.server.answer(clock::now(), id, answer(api(request)));
             }
         }
         client.join().unwrap()
     }
+}
+
+fn api(request: OperatorRequest) -> RequestKind {
+    let OperatorRequest::Api(request) = request else { panic!("{request:?}") };
+    request
 }
 
 fn echo(request: RequestKind) -> ResponseKind {
@@ -132,7 +137,7 @@ fn an_unknown_request_from_a_newer_cli_gets_an_error_response() {
         },
         echo,
     );
-    assert_eq!(answer, Some(not_understood()));
+    assert_eq!(answer, Some(ResponseKind::Failure(not_understood())));
 }
 
 #[test]
@@ -221,7 +226,7 @@ fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     );
     let is_answer = |answer: &ResponseKind| matches!(answer, ResponseKind::Done(_));
     assert_eq!(answers.iter().map(is_answer).collect::<Vec<_>>(), [true, true, false, false]);
-    assert_eq!(answers[3], only_for_readers());
+    assert_eq!(answers[3], ResponseKind::Failure(only_for_readers()));
     drop(daemon.server);
     assert!(fs::read_dir(directory).unwrap().next().is_none(), "the daemon removes both sockets");
 }
@@ -320,7 +325,7 @@ impl Daemon {
 
     /// Waits in virtual time as the controller does, and runs one event loop iteration of the
     /// control socket server. Returns the number of requests handled.
-    fn virtual_turn(&mut self, mut handle: impl FnMut(&mut Server, u64, RequestKind)) -> usize {
+    fn virtual_turn(&mut self, mut handle: impl FnMut(&mut Server, u64, OperatorRequest)) -> usize {
         let mut events = Events::with_capacity(Server::TOKENS);
         self.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
         events.iter().for_each(|it| self.server.handle_event(virtual_now(), it.token()));
@@ -338,10 +343,10 @@ impl Daemon {
 
 /// Returns a handler for control socket requests that spends `us` microseconds of virtual time on
 /// each request before it answers.
-fn working(us: u64) -> impl FnMut(&mut Server, u64, RequestKind) {
+fn working(us: u64) -> impl FnMut(&mut Server, u64, OperatorRequest) {
     move |server, id, kind| {
         VIRTUAL_TIME.set(virtual_now().plus_us(us));
-        let to = if let RequestKind::Handover(Handover { to }) = kind { to } else { None };
+        let to = if let RequestKind::Handover(Handover { to }) = api(kind) { to } else { None };
         server.answer(virtual_now(), id, done(to.unwrap_or(0)));
     }
 }
@@ -366,7 +371,7 @@ fn empty_control_requests_are_refused_a_few_per_event_loop_iteration() {
     let mut daemon = Daemon::in_virtual_time();
     let mut client = daemon.client(Access::ReadOnly, 1, &vec![0; 100_000]);
     daemon.virtual_turn(working(0));
-    assert_eq!(answers(&mut client), vec![not_understood(); TURN_STEPS_MAX]);
+    assert_eq!(answers(&mut client), vec![ResponseKind::Failure(not_understood()); TURN_STEPS_MAX]);
 }
 
 #[test]
@@ -430,7 +435,8 @@ fn oversized_request_of_a_read_only_client_is_refused_and_the_next_is_answered()
     let bytes = [request(change), request(STATUS)].concat();
     let mut reader = daemon.client(Access::ReadOnly, 1, &bytes[..100]);
     daemon.virtual_turn(working(0));
-    assert_eq!(answers(&mut reader), [only_for_readers()], "before the rest of it is stored");
+    let refusal = ResponseKind::Failure(only_for_readers());
+    assert_eq!(answers(&mut reader), [refusal], "before the rest of it is stored");
     reader.write_all(&bytes[100..]).unwrap();
     assert_eq!(daemon.virtual_turn(working(0)), 1);
     let _root = daemon.client(Access::Full, 0, &bytes);
@@ -488,8 +494,8 @@ fn a_full_control_socket_evicts_an_idle_client_and_not_a_waiting_client() {
 fn request_is_awaited_until_its_client_closes_the_socket() {
     let mut daemon = Daemon::in_virtual_time();
     let client = daemon.client(Access::Full, 0, &request(handover(1)));
-    assert_eq!(daemon.virtual_turn(|_, _, _| {}), 1);
-    let id = daemon.server.next_request;
+    let mut id = 0;
+    assert_eq!(daemon.virtual_turn(|_, open, _| id = open), 1);
     client.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(daemon.server.is_awaited(id));
     client.shutdown(std::net::Shutdown::Both).unwrap();

@@ -2,7 +2,6 @@
 //!
 //! The cluster makes one change at a time, and refuses the others as busy. Each daemon therefore
 //! submits its clients' changes one by one, in their order of arrival, and repeats a refused one.
-//! This needs nothing from the owner, so it also works during an upgrade.
 //! `holdfast config confirm` bypasses the queue, so waiting changes cannot delay a confirmation.
 //!
 //! The daemons compete for each turn. When the cluster becomes free, a daemon pauses before it

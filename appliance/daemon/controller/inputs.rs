@@ -1,10 +1,10 @@
 //! Passes the input of the daemon's sockets and threads to the member's state machine.
 
+use super::requests::view_of;
 use super::{Controller, ControllerError};
 use crate::common::store::StorageReport;
 use crate::common::transport::TransportEvent;
 use crate::common::{clock, log};
-use crate::daemon::api::is_relay_message;
 use holdfast_cluster::MemberId;
 use holdfast_member::{Input, TargetEvent};
 
@@ -71,8 +71,8 @@ impl Controller {
     fn handle_member_messages(&mut self) -> Result<(), ControllerError> {
         while let Some(event) = self.parts.transport.poll_event() {
             let input = match event {
-                TransportEvent::Message { from, bytes } if is_relay_message(&bytes) => {
-                    self.receive_relayed(MemberId(from), bytes);
+                TransportEvent::Message { from, bytes } if holdfast_control::is_message(&bytes) => {
+                    self.parts.server.receive(&view_of(&self.parts.member), MemberId(from), &bytes);
                     continue;
                 }
                 TransportEvent::Message { from, bytes } => {

@@ -48,6 +48,9 @@ impl Controller {
                     self.parts.settings.submit(Task::Read(purpose, settings, basis, request));
                 }
                 Output::Operator { id, reply } => self.handle_reply(id, reply),
+                Output::Forward { id, order } => {
+                    self.parts.server.control.forward_order(clock::now(), id, order);
+                }
                 Output::AskServer { ike, peer, question } => {
                     let now = clock::now();
                     match question.is_for_tls {

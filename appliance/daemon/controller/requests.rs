@@ -5,11 +5,13 @@ use super::{Controller, ControllerError, SHUTDOWN_REQUEST};
 use crate::common::audit::AuditResult;
 use crate::common::clock;
 use crate::common::transport::Refusal;
-use crate::daemon::api::{Context, parse_capture, reply};
+use crate::daemon::api::{self, Context, parse_capture, reply};
 use crate::daemon::settings::{ChangeBody, FilePreview, Job, Task};
 use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service, SettingsPlan};
-use holdfast_member::{Input, OperatorReply, OperatorRequest};
+use holdfast_control::View;
+use holdfast_member::{Input, Member, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
+use holdfast_replica::Lane;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,10 +19,23 @@ use std::sync::Arc;
 /// thread. The preview of a whole file can have more than a hundred thousand lines.
 const LARGE_PLAN_LINES: usize = 1_024;
 
+/// Returns what `member` knows about the cluster now.
+pub(super) fn view_of(member: &Member) -> View<'_> {
+    View::of(member, clock::now(), clock::unix_ms() / 1_000)
+}
+
 impl Controller {
     pub(super) fn handle_requests(&mut self) -> Result<(), ControllerError> {
         while let Some((id, request)) = self.parts.server.poll_request() {
-            let Some(request) = self.screen(id, request) else { continue };
+            let request = match self.parts.server.screen(&view_of(&self.parts.member), id, request)
+            {
+                Some(OperatorRequest::Api(request)) => request,
+                Some(order) => {
+                    self.handle(Input::Operator { id, request: order })?;
+                    continue;
+                }
+                None => continue,
+            };
             match request {
                 RequestKind::Listener(request) => self.describe_listener(id, request.known_version),
                 RequestKind::Capture(request) => {
@@ -89,9 +104,29 @@ impl Controller {
         Ok(())
     }
 
+    /// Exchanges this turn's requests and responses with the other members.
+    pub(super) fn advance_forwarding(&mut self) {
+        for task in self.parts.server.advance(&view_of(&self.parts.member)) {
+            match task {
+                api::Task::Send(to, bytes) => {
+                    self.parts.transport.send(clock::now(), to.0, Lane::Append, bytes.into());
+                }
+                api::Task::Reply(id, reply) => {
+                    self.handle_reply(id, reply);
+                    // The next change may be waiting for its turn.
+                    self.has_pending_work = true;
+                }
+                api::Task::LookUp(lookup) => self.parts.records.look_up(lookup),
+                api::Task::Discard(value) => self.parts.storage.discard(value),
+            }
+        }
+    }
+
     /// Passes a reply from the member's state machine on to whoever made the operator request `id`.
     pub(super) fn handle_reply(&mut self, id: u64, answer: OperatorReply) {
-        self.update_standing(clock::now());
+        let control = &mut self.parts.server.control;
+        control.observe(&view_of(&self.parts.member));
+        let Some(answer) = control.answer_order(id, answer) else { return };
         if let Some(waiting) = self.parts.invitations.take_waiting(id) {
             let _timed_out = waiting.try_send(answer);
             return;
@@ -104,7 +139,7 @@ impl Controller {
         }
         self.end_change(id);
         // The daemon's own requests get no response on a socket, which would complete their records.
-        let is_by_token = self.parts.server.bearer_of_request(id).is_some();
+        let is_by_token = self.parts.server.control.token_name(id).is_some();
         let audit = &mut self.parts.server.audit;
         match &answer {
             OperatorReply::Done(it) => audit.finish(id, AuditResult::Ok, &it.text),
@@ -132,7 +167,7 @@ impl Controller {
                     status.problems.splice(..0, self.virtual_mac.problems());
                     self.report_links(status);
                     status.notices.extend(self.api_notices());
-                    let is_behind = self.parts.server.is_behind(clock::now());
+                    let is_behind = self.parts.server.control.is_behind(clock::now());
                     status.notices.extend(is_behind.then(Problem::data_unconfirmed));
                     status.notices.extend(self.file_edits.contested.clone());
                     status

@@ -6,9 +6,9 @@
 //!                                                       +--hazard without consent--> Failure
 //! ```
 
+use super::requests::view_of;
 use super::{Controller, ControllerError};
 use crate::common::{clock, log};
-use crate::daemon::api::unauthenticated;
 use crate::daemon::settings::{Review, Submission};
 use holdfast_api::{Done, Failure, FailureCode, Finding, ResponseKind, SettingsPlan};
 use holdfast_member::limits::PLANS_MAX;
@@ -107,7 +107,7 @@ impl Controller {
             }
             (stage, mut reply) => {
                 let is_change = matches!(stage, Stage::Planning { change: Some(_) });
-                let is_by_token = self.parts.server.bearer_of_request(id).is_some();
+                let is_by_token = self.parts.server.control.token_name(id).is_some();
                 self.parts.storage.discard(Discarded::new("a configuration change", stage));
                 // Only the CLI's commands know an error as the result of a preview.
                 if let OperatorReply::Refused(failure) = &mut reply
@@ -137,28 +137,28 @@ impl Controller {
         change: Option<SettingsRequest>,
         plan: SettingsPlan,
     ) -> Option<OperatorReply> {
-        let state = self.parts.member.state();
         let Some(change) = change else {
             return Some(OperatorReply::Response(ResponseKind::SettingsPlan(plan)));
         };
 
         self.parts.server.audit.note_hazards(id, &plan);
-        let refusal = match self.parts.server.bearer_of_request(id) {
-            Some(bearer) if !bearer.is_valid(state, clock::unix_ms() / 1_000) => {
-                Some(unauthenticated("the token expired or was revoked while the change waited"))
-            }
+        let control = &self.parts.server.control;
+        let is_allowed = control.check_caller(&view_of(&self.parts.member), id);
+        let refusal = match (is_allowed, control.token_name(id)) {
+            (Err(failure), _) => Some(failure),
             // The findings of a refusal say as much about a guessed password as those of a dry run.
-            Some(bearer) if plan.changes.iter().any(|it| it.name.starts_with("user.")) => review
-                .consent
-                .refusal(&plan)
-                .map(|refusal| match self.api.allows_guess(clock::now(), &bearer.name, true) {
-                    true => refusal,
-                    false => Failure::of(
-                        FailureCode::InProgress,
-                        "too many changes of users by this token were refused",
-                        "wait a minute, then try again",
-                    ),
-                }),
+            (_, Some(token)) if plan.changes.iter().any(|it| it.name.starts_with("user.")) => {
+                review.consent.refusal(&plan).map(|refusal| {
+                    match self.api.allows_guess(clock::now(), token, true) {
+                        true => refusal,
+                        false => Failure::of(
+                            FailureCode::InProgress,
+                            "too many changes of users by this token were refused",
+                            "wait a minute, then try again",
+                        ),
+                    }
+                })
+            }
             _ => review.consent.refusal(&plan),
         };
         if let Some(failure) = refusal {
@@ -169,7 +169,7 @@ impl Controller {
         // A command that is repeated without effect leaves no audit record.
         if plan.changes.is_empty()
             && review.shows_plan
-            && self.parts.server.bearer_of_request(id).is_none()
+            && self.parts.server.control.token_name(id).is_none()
         {
             self.parts.server.audit.cancel(id);
         }

@@ -2,10 +2,11 @@
 
 use super::change_queue::Step;
 use super::reload::FILE_EDITS_REQUEST;
+use super::requests::view_of;
 use super::{Controller, ControllerError};
 
 use crate::common::clock;
-use crate::daemon::api::{Access, refusal, unauthenticated};
+use crate::daemon::api::{Access, refusal};
 use crate::daemon::settings::{
     ChangeBody, Job, QueuedChange, Surroundings, TaskResult, Translated,
 };
@@ -102,7 +103,7 @@ impl Controller {
             return self.queue_change(id, ChangeBody::Decoded(change.into()));
         }
         let settings = Arc::clone(self.parts.member.state().settings());
-        if self.parts.server.bearer_of_request(id).is_some() {
+        if self.parts.server.control.token_name(id).is_some() {
             return self.attempt_change(id, self.queued(ChangeBody::Decoded(change.into())));
         }
         let caller = self.parts.server.caller_of_request(id);
@@ -135,7 +136,7 @@ impl Controller {
             .chain(recorded);
         let members = members.map(|(id, it)| (id, it.parse::<SocketAddr>().ok().map(|it| it.ip())));
 
-        let surroundings = Surroundings { level: membership.level(), members: members.collect() };
+        let surroundings = Surroundings { members: members.collect() };
         Arc::new(QueuedChange { body, base: Arc::clone(state.settings()), surroundings })
     }
 
@@ -162,16 +163,15 @@ impl Controller {
 
     fn attempt_change(&mut self, id: u64, change: Arc<QueuedChange>) {
         let settings = Arc::clone(self.parts.member.state().settings());
-        if let Some(bearer) = self.parts.server.bearer_of_request(id) {
-            if bearer.is_valid(self.parts.member.state(), clock::unix_ms() / 1_000) {
-                bearer.change = Some(Arc::clone(&change));
-                let job = Job::ByToken(bearer.name.clone(), change, settings);
-                return self.translate(id, job);
-            }
-            let failure =
-                unauthenticated("the token expired or was revoked while the change waited");
+        let control = &mut self.parts.server.control;
+        if let Err(failure) = control.check_caller(&view_of(&self.parts.member), id) {
             self.end_change(id);
             return self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
+        }
+
+        if let Some(token) = control.token_name(id).map(str::to_owned) {
+            control.client_mut(id).into_iter().for_each(|it| it.change = Some(Arc::clone(&change)));
+            return self.translate(id, Job::ByToken(token, change, settings));
         }
         let caller = self.parts.server.caller_of_request(id);
         self.translate(id, Job::By(caller, Box::new(Job::Attempt(change, settings))));
@@ -183,7 +183,7 @@ impl Controller {
             failure.known_code(),
             Some(FailureCode::ConfigInvalid | FailureCode::ConfigRejected)
         ) && let Some(change) =
-            self.parts.server.bearer_of_request(id).and_then(|it| it.change.take())
+            self.parts.server.control.client_mut(id).and_then(|it| it.change.take())
         {
             self.end_change(id);
             let settings = Arc::clone(self.parts.member.state().settings());
@@ -214,13 +214,12 @@ impl Controller {
 
     pub(super) fn translate(&mut self, id: u64, job: Job) {
         let secret = self.parts.member.state().mark_secret();
-        let level = self.parts.member.state().membership().level();
         // The queue has room for the file's edits, because it is longer than the number of clients.
         let access_of = |request| match request {
             FILE_EDITS_REQUEST => Some(Access::Full),
-            request => self.parts.server.access_of_request(request),
+            request => self.parts.server.control.client(request).map(|(_, access)| access),
         };
-        if !self.parts.settings.translator.submit(id, job, secret, level, access_of) {
+        if !self.parts.settings.translator.submit(id, job, secret, access_of) {
             let why = "too many requests to show or change the configuration are waiting";
             let answer = refusal(FailureCode::Busy, why, "try again in a moment");
             self.end_change(id);

@@ -2,10 +2,10 @@
 
 use super::Controller;
 use crate::common::clock;
-use crate::daemon::api::refuse_shards;
 use crate::daemon::settings::{CertificateOrder, Job, TokenPreview};
 use holdfast_api::{Failure, FailureCode, Listener, Problem, ResponseKind, SettingsPlan};
 use holdfast_cluster::{ApiListener, MemberId};
+use holdfast_control::refuse_shards;
 use holdfast_member::SettingsRequest;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ impl Controller {
         request: &SettingsRequest,
         TokenPreview { is_guess, unchanged_in }: TokenPreview,
     ) -> Option<ResponseKind> {
-        let token = &self.parts.server.bearer_of_request(id)?.name;
+        let token = self.parts.server.control.token_name(id)?;
         if is_guess && !self.api.allows_guess(clock::now(), token, unchanged_in.is_none()) {
             return Some(ResponseKind::Failure(Failure::temporary(
                 "this token has made too many dry runs for users",

@@ -27,8 +27,6 @@ type Members = BTreeMap<u64, Option<IpAddr>>;
 /// The facts beside the configuration on which the checks of a change depend.
 #[derive(Debug, Default)]
 pub struct Surroundings {
-    /// The cluster's feature level.
-    pub level: u32,
     /// The cluster's members.
     pub members: Members,
 }

@@ -162,9 +162,9 @@ impl Translated {
     }
 }
 
-/// A queued request to show or change the configuration, with its request ID, the cluster's HMAC
-/// key for the digests of secrets, and the feature level.
-type Queued = (u64, Job, Option<SecretBytes>, u32);
+/// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
+/// key for the digests of secrets.
+type Queued = (u64, Job, Option<SecretBytes>);
 
 /// The controller's handle to the thread that replaces secrets by digests in the configuration that
 /// operators see, and restores the secrets in their changes.
@@ -180,17 +180,16 @@ pub struct SecretRedactor {
 }
 
 impl SecretRedactor {
-    /// Starts the thread that replaces secrets in the configuration by digests. `legacy_seed` is
-    /// the key of the digests that earlier releases showed.
-    pub(super) fn start(legacy_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+    /// Starts the thread that replaces secrets in the configuration by digests.
+    pub(super) fn start(wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let mut own = vec![0; 32];
         getrandom::fill(&mut own).map_err(io::Error::other)?;
         let own = SecretBytes::new(own);
         let (jobs, received) = bounded(1);
         let (report, results) = mailbox();
         let work = move || {
-            for (request_id, job, cluster, level) in received {
-                let keys = DigestKeys { cluster, own: own.clone(), legacy_seed, level };
+            for (request_id, job, cluster) in received {
+                let keys = DigestKeys { cluster, own: own.clone() };
                 let (result, size) = translate(job, &keys);
                 if !report.send((request_id, result)) {
                     return;
@@ -215,7 +214,6 @@ impl SecretRedactor {
         request_id: u64,
         job: Job,
         secret: Option<&SecretBytes>,
-        level: u32,
         access_of: impl Fn(u64) -> Option<Access>,
     ) -> bool {
         let queue = match access_of(request_id) {
@@ -231,7 +229,7 @@ impl SecretRedactor {
         if queue.len() >= JOBS_MAX {
             return false;
         }
-        queue.push_back((request_id, job, secret.cloned(), level));
+        queue.push_back((request_id, job, secret.cloned()));
         if !self.is_busy {
             self.start_next();
         }
@@ -478,11 +476,11 @@ mod tests {
     ) -> (Vec<u64>, Vec<u64>) {
         let (wake, woken) = unbounded();
         let wake = move || wake.send(()).unwrap_or_default();
-        let mut translator = SecretRedactor::start(0, Arc::new(wake)).unwrap();
+        let mut translator = SecretRedactor::start(Arc::new(wake)).unwrap();
         let refused = requests.filter(|&newest| {
             let access = |id| if id == ROOT { Access::Full } else { Access::ReadOnly };
             let job = Job::Change(api::ChangeSettings::default(), Arc::default());
-            !translator.submit(newest, job, None, 0, |id| is_open(id, newest).then(|| access(id)))
+            !translator.submit(newest, job, None, |id| is_open(id, newest).then(|| access(id)))
         });
         let refused = refused.collect();
         let results = woken.iter().take(count).map(|()| translator.poll().unwrap().0);
@@ -517,7 +515,7 @@ mod tests {
             settings: vec![api::Setting { name: name.to_owned(), rank: 0, text: None }],
             ..Default::default()
         };
-        let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0, level: 0 };
+        let keys = DigestKeys { cluster: None, own: [0; 32][..].into() };
         let conflicts = |change| {
             let queued = QueuedChange {
                 body: ChangeBody::Decoded(Box::new(change)),
@@ -586,7 +584,7 @@ mod tests {
             }
         }
 
-        let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0, level: 0 };
+        let keys = DigestKeys { cluster: None, own: [0; 32][..].into() };
         let is_guess = |name: &str| {
             let text = Some(format!("name = '{name}'\npassword = 'guess'"));
             let settings = vec![api::Setting { name: format!("user.{name}"), rank: 0, text }];

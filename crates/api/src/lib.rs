@@ -52,11 +52,13 @@ mod findings;
 mod frame;
 #[rustfmt::skip]
 mod generated;
-mod messages;
 mod names;
 mod problems;
 mod revisions;
+mod route;
 mod status;
+#[cfg(test)]
+mod tests;
 mod tokens;
 
 pub use client::*;
@@ -67,7 +69,7 @@ pub use frame::*;
 pub use generated::request::Kind as RequestKind;
 pub use generated::response::Kind as ResponseKind;
 pub use generated::*;
-pub use messages::*;
 pub use names::Named;
 pub use problems::ProblemCode;
+pub use route::{AccessLevel, Place, Route, Timeout};
 pub use tokens::{SETTINGS_PAGE_MAX, TOKEN_LISTS};

@@ -1,6 +1,8 @@
-//! The requests that an API token can make, and the role that each needs.
+//! Wraps requests in API tokens, and finds the role that a request about the configuration needs.
 
-use crate::{ChangeSettings, Intent, Request, RequestKind, TokenRole, WithToken};
+use crate::{
+    ChangeSettings, FindSettings, Intent, ListSettings, Request, RequestKind, TokenRole, WithToken,
+};
 use prost::Message;
 
 /// The lists of the configuration whose entries a token can read and edit.
@@ -16,68 +18,50 @@ impl RequestKind {
         let request = Request { kind: Some(self) }.encode_to_vec();
         Self::WithToken(WithToken { token: token.to_owned(), source: source.to_owned(), request })
     }
+}
 
-    /// Returns the lowest role that may make the request, or `None` if no token may. The daemon also
-    /// checks each option of a change.
-    #[must_use]
-    pub fn token_role(&self) -> Option<TokenRole> {
-        match self {
-            Self::TokenCheck(_)
-            | Self::Status(_)
-            | Self::ClusterStatus(_)
-            | Self::SaList(_)
-            | Self::ConnectionList(_)
-            | Self::PeerList(_)
-            | Self::Profile(_)
-            | Self::RouteList(_)
-            | Self::BgpList(_)
-            | Self::Refusals(_)
-            | Self::Dials(_)
-            | Self::MoreDials(_)
-            | Self::TargetList(_)
-            | Self::ServiceList(_)
-            | Self::Events(_) => Some(TokenRole::Read),
-            Self::ListSettings(it) => {
-                TOKEN_LISTS.contains(&it.list.as_str()).then_some(TokenRole::Read)
-            }
-            Self::FindSettings(it)
-                if it.names.len() <= SETTINGS_PAGE_MAX && it.revision.is_none() =>
-            {
-                it.names.iter().all(|name| list_of(name).is_some()).then_some(TokenRole::Read)
-            }
-            // Every field is named, so that a new one needs a decision.
-            Self::ChangeSettings(ChangeSettings {
-                settings,
-                whole: false,
-                back_to: None,
-                confirm_within_s: 0,
-                note: _,
-                plan: _,
-                spares_users: _,
-                if_revision: _,
-                read_revision: _,
-                consent: _,
-                applies_plan: _,
-                revert: None,
-                intent,
-            }) if intent
-                .as_ref()
-                .is_none_or(|it| *it == Intent { is_edit: true, ..Intent::default() }) =>
-            {
-                let [setting] = settings.as_slice() else { return None };
-                Some(if list_of(&setting.name)? == "user" {
-                    TokenRole::Users
-                } else {
-                    TokenRole::Admin
-                })
-            }
-            Self::TargetSet(_)
-            | Self::TargetDrain(_)
-            | Self::ServiceDrain(_)
-            | Self::ChangeSas(_)
-            | Self::Handover(_) => Some(TokenRole::Admin),
-            _ => None,
-        }
+impl ListSettings {
+    pub(crate) fn token_role(&self) -> Option<TokenRole> {
+        TOKEN_LISTS.contains(&self.list.as_str()).then_some(TokenRole::Read)
+    }
+}
+
+impl FindSettings {
+    pub(crate) fn token_role(&self) -> Option<TokenRole> {
+        let is_page = self.names.len() <= SETTINGS_PAGE_MAX && self.revision.is_none();
+        let is_allowed = is_page && self.names.iter().all(|name| list_of(name).is_some());
+        is_allowed.then_some(TokenRole::Read)
+    }
+}
+
+impl ChangeSettings {
+    /// Returns the lowest role that may make the change. The daemon also checks each of its options.
+    pub(crate) fn token_role(&self) -> Option<TokenRole> {
+        // Every field is named, so that a new one needs a decision.
+        let Self {
+            settings,
+            whole: false,
+            back_to: None,
+            confirm_within_s: 0,
+            note: _,
+            plan: _,
+            spares_users: _,
+            if_revision: _,
+            read_revision: _,
+            consent: _,
+            applies_plan: _,
+            revert: None,
+            intent,
+        } = self
+        else {
+            return None;
+        };
+        let [setting] = settings.as_slice() else { return None };
+
+        let edit = Intent { is_edit: true, ..Intent::default() };
+        let role =
+            if list_of(&setting.name)? == "user" { TokenRole::Users } else { TokenRole::Admin };
+        intent.as_ref().is_none_or(|it| *it == edit).then_some(role)
     }
 }
 

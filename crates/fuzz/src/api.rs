@@ -62,7 +62,7 @@ pub(crate) fn api(bytes: &[u8]) {
 }
 
 /// Returns one of the requests that arbitrary values rarely satisfy.
-fn valid_request(input: &mut Input<'_>) -> RequestKind {
+pub(crate) fn valid_request(input: &mut Input<'_>) -> RequestKind {
     let (name, flag, number) =
         (input.pick(&["t1", "t2"]).to_owned(), input.one_in(2), input.number());
     match input.below(10) {

@@ -57,6 +57,7 @@ pub fn run(target: &str, input: &[u8]) {
             member_messages::member_messages,
             listeners::joins,
             listeners::agents,
+            member::control,
         ],
         "packets" => {
             &[frames::frames, frames::offloads, bgp::bgp_tcp, bgp::bgp_messages, frames::capture]

@@ -1,15 +1,18 @@
 //! A whole member in the simulator, so that parsed values also reach the code that acts on them.
 
+use crate::api::valid_request;
 use crate::input::Input;
 use crate::protobuf;
 use crate::traffic::{self, CLIENT, COMMON, PEER};
 use holdfast::daemon::api::{DigestKeys, parse_capture, settings_request};
-use holdfast_api::{Request, RequestKind};
+use holdfast_api::{CreateToken, Request, RequestKind, TokenRole};
 use holdfast_cluster::{Epoch, MemberId, TargetId};
+use holdfast_control::Access;
 use holdfast_member::{Delivery, OperatorRequest, TargetEvent, TargetReport};
 use holdfast_packet::{MacAddr, Side};
 use holdfast_sim::world::{Setup, Violation, World};
 use prost::Message;
+use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
 pub(crate) const OWNER: MemberId = MemberId(1);
@@ -41,6 +44,54 @@ pub(crate) fn member(bytes: &[u8]) {
             _ => world.target_event(OWNER, TargetId(input.pick(&[1, 2])), report(&mut input)),
         }
         world.run_for_us(input.pick(&[0, 0, 200, 2_000]));
+    }
+    conclude(&mut world);
+}
+
+/// Drives the `Control` of an owner, a standby and a witness: with requests of every kind of client,
+/// and with arbitrary messages and changed copies of real ones.
+pub(crate) fn control(bytes: &[u8]) {
+    const TOKEN: &str = "hfapi_fuzz";
+    let mut input = Input::new(bytes);
+    let level_max = input.pick(&[u32::MAX, holdfast_cluster::level::FLOOR]);
+    let setup = Setup { members: 3, witnesses: 1, shared_settings: true, ..Setup::default() };
+    let mut world = connected(Setup { level_max, ..setup });
+    (1..=3).for_each(|id| world.allow_exit(MemberId(id)));
+
+    let token = CreateToken {
+        name: "fuzz".into(),
+        role: input.pick(&[TokenRole::Admin, TokenRole::Users, TokenRole::Read]).into(),
+        lifetime_s: 3_600,
+        digest: Sha256::digest(TOKEN).to_vec(),
+    };
+    world.call(OWNER, Access::Full, RequestKind::CreateToken(token));
+    world.run_for_ms(20);
+
+    while !input.has_ended() {
+        let [from, to] = [(); 2].map(|()| MemberId(input.pick(&[1, 2, 3])));
+        let request =
+            if input.one_in(2) { Some(valid_request(&mut input)) } else { request(&mut input) };
+        let request = request.map(|request| match input.below(4) {
+            0 => request.with_token(TOKEN, "192.0.2.9"),
+            1 => request.with_token("unknown", ""),
+            _ => request,
+        });
+        if let Some(request) = request {
+            world.call(to, input.pick(&Access::ALL), request);
+        }
+
+        let mut real = world.messages_in_flight().filter(|it| holdfast_control::is_message(it.2));
+        let message = match (input.below(4), real.next()) {
+            (0, _) => Some((from, to, [&[input.pick(b"QFGSRTIJ")], input.piece()].concat())),
+            (1 | 2, Some((from, to, original))) => Some((from, to, input.vary(original))),
+            _ => None,
+        };
+        drop(real);
+        // Raft does not tolerate a member that lies.
+        if let Some((from, to, bytes)) = message.filter(|it| holdfast_control::is_message(&it.2)) {
+            world.input(to, holdfast_member::Input::MemberMessage { from, bytes });
+        }
+        world.run_for_us(input.pick(&[0, 200, 2_000, 30_000]));
     }
     conclude(&mut world);
 }
@@ -97,18 +148,13 @@ pub(crate) fn ask(world: &mut World, at: MemberId, request: Option<RequestKind>)
     match request {
         Some(RequestKind::Capture(request)) => _ = parse_capture(&request),
         Some(RequestKind::ChangeSettings(change)) => {
-            let keys = DigestKeys {
-                level: holdfast_cluster::level::LEVEL,
-                cluster: None,
-                own: [0; 32][..].into(),
-                legacy_seed: 0,
-            };
+            let keys = DigestKeys { cluster: None, own: [0; 32][..].into() };
             let settings = world.node(at).expect("a member").member().state().settings();
             if let Ok(request) = settings_request(change, settings, &keys) {
                 world.ask(at, OperatorRequest::ChangeSettings(Box::new(request)));
             }
         }
-        Some(request) => _ = world.ask(at, OperatorRequest::Api(request)),
+        Some(request) => _ = world.call(at, Access::Full, request),
         None => {}
     }
 }

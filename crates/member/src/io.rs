@@ -154,7 +154,7 @@ pub enum Input {
     /// Another thread has finished the work in [`Output::RunCrlJob`].
     CrlJobDone(crate::CrlJobResult),
     /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
-    /// with the same ID.
+    /// or [`Output::Forward`] with the same ID.
     Operator {
         /// The ID of the operator's request, chosen by the I/O shell.
         id: u64,
@@ -204,6 +204,13 @@ pub enum Output {
     /// Set the end of the lease that the workers see; [`Nanos::ZERO`] for no lease. Must be
     /// performed immediately.
     Lease(Nanos),
+    /// Take an order to the owner. The owner's answer is the reply to the operator request `id`.
+    Forward {
+        /// The ID of the operator's request, chosen by the I/O shell.
+        id: u64,
+        /// The change or the confirmation, which contains secret keys.
+        order: Box<crate::Order>,
+    },
     /// The reply to the operator request `id`.
     Operator {
         /// The ID of the operator's request, chosen by the I/O shell.

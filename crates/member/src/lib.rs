@@ -159,6 +159,12 @@ pub mod testing;
 mod tests;
 mod workers;
 
+/// The messages in which 0.3.0 forwards a change of the configuration. Delete them with level 35.
+pub mod level_35 {
+    pub use crate::generated::message::Body;
+    pub use crate::generated::{Message, SettingsAnswer, SettingsPart, SettingsRequest};
+}
+
 pub use config::{
     Addresses, Backend, BgpConfig, BgpPeering, Check, CheckTiming, Connection, Delivery,
     HealthCheck, HttpCheck, InsideNeighbor, MemberConfig, MovedBy, NatConfig, Probes,
@@ -192,7 +198,7 @@ pub use settings::history::{Options, differing, not_in_history, options, stateme
 pub use settings::judge::{Comparison, Judge};
 pub use settings::logins::user_logins;
 pub use settings::prepare::{Basis, Lookups, PreparedConfig};
-pub use settings::request::{RequestedSettings, SettingsRequest};
+pub use settings::request::{Order, RequestedSettings, SettingsRequest};
 pub use settings::withdrawals::{is_more_suspended, parse_expiry};
 pub use settings::{ReadingPurpose, SettingsReply};
 pub use shards::Shards;

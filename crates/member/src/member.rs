@@ -332,6 +332,18 @@ impl Member {
         ]
     }
 
+    /// Returns this member's ID.
+    #[must_use]
+    pub const fn id(&self) -> MemberId {
+        self.cx.config.id
+    }
+
+    /// Returns whether this member is a witness.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.cx.config.is_witness()
+    }
+
     /// Returns the replicated state as applied on this member.
     #[must_use]
     pub fn state(&self) -> &State {

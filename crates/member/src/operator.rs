@@ -54,6 +54,8 @@ pub enum OperatorRequest {
     /// A change of the cluster-wide configuration, or its preview. The daemon's I/O layer has
     /// replaced the digests in it with the secret keys that they stand for.
     ChangeSettings(Box<SettingsRequest>),
+    /// The whole [`crate::Order`] of another member, which `holdfast-control` has authorized.
+    Order(Box<holdfast_cluster::SettingsCommand>),
     /// A change of an invitation. The daemon's I/O layer has authenticated the requester.
     Invitation(InvitationCommand),
     /// A new key for the restricted CA. The daemon's I/O layer has authenticated the sponsor.
@@ -122,6 +124,9 @@ impl Member {
             OperatorRequest::Api(request) => self.run_command(now, id, request),
             OperatorRequest::ChangeSettings(change) => {
                 self.settings.request_change(&mut self.cx, now, id, *change)
+            }
+            OperatorRequest::Order(command) => {
+                return self.settings.execute(&mut self.cx, now, id, *command);
             }
             OperatorRequest::Revoke { revocation, force } => {
                 self.operations.revoke(&mut self.cx, now, id, revocation, force)

@@ -2,7 +2,7 @@
 //! running member can use it.
 //!
 //! ```text
-//!   operator --> request --> edits --(not the owner)--> forward to the owner
+//!   operator --> request --> edits --(not the owner)--> Output::Forward
 //!                              |                              |
 //!                              +--(owner)--> Propose <--------+
 //!                                               |
@@ -46,7 +46,6 @@ use crate::member::Member;
 use crate::operator::OperatorReply;
 use crate::scheduler::Walk;
 use crate::succession::Succession;
-use crate::succession::messages::MemberMessage;
 use apply::Sweep;
 use change::{Edited, Parts};
 use holdfast_api::{Done, Failure, FailureCode};
@@ -91,12 +90,9 @@ pub(crate) struct Verdict {
 /// The party that awaits the result of a configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Requester {
-    /// An operator of this member requested the configuration change. The string is a remark that
+    /// The request with this ID asked for the configuration change. The string is a remark that
     /// is appended to the answer if the change succeeds.
     Operator(u64, String),
-    /// Another member requested the configuration change on behalf of its operator, under that
-    /// member's request number.
-    Member(MemberId, u64),
     /// No operator waits for the configuration change, as when the cluster imports the members'
     /// local files.
     Nobody,
@@ -113,9 +109,6 @@ impl Requester {
             }
             (Self::Operator(operator, _), Err(failure)) => {
                 out.reply(operator, OperatorReply::Refused(failure));
-            }
-            (Self::Member(to, number), outcome) => {
-                out.send(to, &MemberMessage::SettingsAnswer { number, outcome });
             }
             (Self::Nobody, Ok(_)) => {}
             (Self::Nobody, Err(failure)) => {
@@ -181,7 +174,6 @@ pub(crate) struct Keeper {
     trial: Option<(u64, Nanos)>,
     /// Whether this member saw the proposal of the first revision.
     saw_first_proposal: bool,
-    forwarded: request::Forwarded,
     plans: plan::Plans,
     sweep: Sweep,
     /// The earliest time at which the members' local files may again be proposed as the
@@ -264,10 +256,6 @@ impl Keeper {
         waits.then_some(self.due)
     }
 
-    pub(crate) fn forwarded_due(&self) -> Option<Nanos> {
-        self.forwarded.due()
-    }
-
     pub(crate) fn plans_due(&self) -> Option<Nanos> {
         self.plans.due()
     }
@@ -290,10 +278,8 @@ impl Member {
         can_read && self.settings.parsed < self.cx.replica.state().settings().generation()
     }
 
-    /// Advances the requests that are forwarded to the owner, and frees replaced settings.
-    pub(crate) fn advance_forwarded(&mut self, now: Nanos) {
-        self.settings.expire_forwarded(&mut self.cx, now);
-        self.settings.forwarded.send_part(&mut self.cx, now);
+    /// Frees replaced settings.
+    pub(crate) fn discard_settings(&mut self, _now: Nanos) {
         self.settings.discard_superseded(&mut self.cx);
     }
 

@@ -664,15 +664,6 @@ impl Member {
             Some(MemberMessage::Silence(report)) => {
                 self.targets.on_silence_report(&self.cx, &mut self.tables, now, from, report);
             }
-            Some(MemberMessage::SettingsOrder { number, order }) => {
-                self.settings.on_forwarded(&mut self.cx, now, from, number, &order);
-            }
-            Some(MemberMessage::SettingsPart { number, place, part }) => {
-                self.settings.on_forwarded_part(&mut self.cx, now, from, number, place, &part);
-            }
-            Some(MemberMessage::SettingsAnswer { number, outcome }) => {
-                self.settings.on_answer(&mut self.cx.out, number, outcome);
-            }
             Some(MemberMessage::Echo { sent, digests, faults }) => {
                 self.succession.others.echoed(now, from, sent, faults);
                 if is_witness {

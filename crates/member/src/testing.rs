@@ -55,6 +55,12 @@ pub const fn owner(member: &Member) -> Option<Owner> {
     member.cx.ownership.owner()
 }
 
+/// Returns the Unix time by the member's clock.
+#[must_use]
+pub fn unix_s(member: &Member, now: Nanos) -> u64 {
+    member.ike.unix_s(now)
+}
+
 /// Returns whether the member has a recent health report from `other`.
 #[must_use]
 pub fn hears(member: &Member, now: Nanos, other: MemberId) -> bool {

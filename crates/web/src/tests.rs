@@ -34,7 +34,7 @@ impl<F: FnMut(Request) -> Response + Send> Daemon for Scripted<F> {
         Ok(match inner.kind.unwrap() {
             _ if wrapped.token != "good" => failure(FailureCode::Unauthenticated),
             Request::TokenCheck(_) => done(),
-            request if request.token_role().is_none() => failure(FailureCode::PermissionDenied),
+            request if request.route().role.is_none() => failure(FailureCode::PermissionDenied),
             request => self.0.lock().unwrap()(request),
         })
     }

@@ -1,24 +1,18 @@
 //! Tests of local users' requests on a standby, and of its warnings, in virtual time.
 
-use super::relay::{STANDBY, code};
+use super::relay::{AFTER_FAILOVER, STANDBY, code, state_after};
 use super::*;
 use holdfast_api::{ForwardedRequest, Provenance, RefusalsRequest};
 use holdfast_cluster::{MemberCommand, State as Replicated, level};
+use holdfast_control::Authority;
 use serde_json::json;
 
 const REFUSALS: RequestKind = RequestKind::Refusals(RefusalsRequest {});
 const EXPORT: RequestKind = RequestKind::Settings(SettingsRequest { with_keys: true });
 
-fn state_at(level: u32, applied: u64) -> Replicated {
-    let mut state = Replicated::new();
-    for index in 1..=applied {
-        state.apply(index, &holdfast_cluster::Command::Members(MemberCommand::RaiseLevel(level)));
-    }
-    state
-}
-
-fn state(applied: u64) -> Replicated {
-    state_at(level::ACCOUNTS, applied)
+/// Returns the state after `entries` log entries that follow the cluster's creation.
+fn state(entries: usize) -> Replicated {
+    state_after(std::iter::repeat_n(MemberCommand::RaiseLevel(level::LEVEL), entries))
 }
 
 fn let_time_pass(seconds: u64) {
@@ -33,7 +27,7 @@ fn kinds(messages: &[(u64, Vec<u8>)]) -> String {
 fn warning(client: &mut BlockingStream) -> String {
     let mut frame = [0; 1_024];
     let length = client.read(&mut frame).unwrap();
-    Provenance::decode(&frame[LENGTH_BYTES..length]).unwrap().warning
+    Provenance::decode(&frame[size_of::<u32>()..length]).unwrap().warning
 }
 
 /// Returns a standby that lacks the log entry of its client's command, which the owner has answered.
@@ -67,10 +61,10 @@ fn readers_cannot_delay_roots_pages_and_a_failover_repeats_nothing() {
     let mut root = [REFUSALS, handover(2)].map(|it| standby.client(Access::Full, 0, &request(it)));
     assert_eq!(kinds(&standby.settle(&state(1), STANDBY).1), "FF");
 
-    assert_eq!(kinds(&standby.settle(&state(1), Authority::Member(3)).1), "");
+    assert_eq!(kinds(&standby.settle(&state(1), AFTER_FAILOVER).1), "");
     assert_eq!(readers.each_mut().map(code), ["unavailable"; 20]);
     let_time_pass(4);
-    assert_eq!(kinds(&standby.settle(&state(1), Authority::Member(3)).1), "");
+    assert_eq!(kinds(&standby.settle(&state(1), AFTER_FAILOVER).1), "");
     assert_eq!(root.each_mut().map(code), ["unavailable", "outcome_unknown"]);
 }
 
@@ -98,11 +92,11 @@ fn only_an_owner_accepts_a_forwarded_request_and_only_from_the_callers_allowlist
         (Authority::Here, b'F', EXPORT, "unsupported"),
         (Authority::Here, b'F', RequestKind::Handover(Handover { to: None }), "unsupported"),
         (Authority::Here, b'G', handover(2), "permission_denied"),
-        (Authority::Member(3), b'F', handover(2), "unavailable"),
+        (AFTER_FAILOVER, b'F', handover(2), "unavailable"),
         (Authority::Unknown, b'G', REFUSALS, "unavailable"),
     ] {
         let mut member = Daemon::in_virtual_time();
-        member.server.receive_relayed(2, forwarded(kind, request));
+        member.receive(2, &forwarded(kind, request));
         let (runs, messages) = member.settle(&state(1), authority);
         assert_eq!((runs, kinds(&messages).as_str()), (0, "R"));
         assert_eq!(member.server.failed_requests()[0].reason, expected);
@@ -112,7 +106,7 @@ fn only_an_owner_accepts_a_forwarded_request_and_only_from_the_callers_allowlist
 #[test]
 fn owner_audits_the_name_that_the_user_has_on_the_standby() {
     let mut owner = Daemon::in_virtual_time();
-    owner.server.receive_relayed(2, forwarded(b'F', handover(2)));
+    owner.receive(2, &forwarded(b'F', handover(2)));
     owner.settle(&state(1), Authority::Here);
     let record = json!(owner.server.audit.poll().unwrap().with_names(false));
     assert_eq!(
@@ -122,14 +116,20 @@ fn owner_audits_the_name_that_the_user_has_on_the_standby() {
 }
 
 #[test]
-fn witness_and_standby_of_an_older_owner_send_nothing_and_mark_their_own_list() {
-    let witness = Authority::Witness { has_owner: true };
-    for (level, authority) in [(level::HISTORY, STANDBY), (level::ACCOUNTS, witness)] {
-        let mut member = Daemon::in_virtual_time();
-        let mut clients = [REFUSALS, STATUS].map(|it| member.client(Access::Full, 0, &request(it)));
-        assert_eq!(member.settle(&state_at(level, 1), authority), (2, Vec::new()));
-        assert_eq!(clients.each_mut().map(warning), [super::super::forward::INCOMPLETE, ""]);
+fn witness_and_unknown_member_cannot_forward_requests() {
+    for (from, runs) in [(2, 1), (4, 0), (5, 0)] {
+        let mut owner = Daemon::in_virtual_time();
+        owner.receive(from, &forwarded(b'F', handover(2)));
+        assert_eq!(owner.settle(&state(1), Authority::Here).0, runs, "member {from}");
     }
+}
+
+#[test]
+fn witness_sends_nothing_and_marks_its_own_list() {
+    let mut witness = Daemon::in_virtual_time();
+    let mut clients = [REFUSALS, STATUS].map(|it| witness.client(Access::Full, 0, &request(it)));
+    assert_eq!(witness.settle(&state(1), Authority::Witness { has_owner: true }), (2, Vec::new()));
+    assert_eq!(clients.each_mut().map(|it| warning(it).is_empty()), [false, true]);
 }
 
 #[test]

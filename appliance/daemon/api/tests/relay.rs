@@ -2,26 +2,45 @@
 
 use super::*;
 use holdfast_api::{SaListRequest, TokenRole};
-use holdfast_cluster::{ApiCommand, ApiToken, MemberCommand, State as Replicated, level};
+use holdfast_cluster::{
+    ApiCommand, ApiToken, MemberCommand, MemberId, MemberRecord, State as Replicated, level,
+};
+use holdfast_control::{Authority, View};
 use sha2::{Digest, Sha256};
 
 const SECRET: &str = "hfapi_test";
-pub(super) const STANDBY: Authority = Authority::Member(1);
+pub(super) const STANDBY: Authority = Authority::Member(MemberId(1));
+pub(super) const AFTER_FAILOVER: Authority = Authority::Member(MemberId(3));
 
-fn state(has_token: bool) -> Replicated {
+/// Returns the state of a cluster with the full members 1 to 3 and the witness 4, after `commands`.
+pub(super) fn state_after(commands: impl IntoIterator<Item = MemberCommand>) -> Replicated {
+    let member = |id| (MemberId(id), MemberRecord::new(format!("192.0.2.{id}:7000"), id == 4));
+    let members = MemberCommand::Record((1..=4).map(member).collect());
+
+    let mut state = Replicated::new();
+    for command in [MemberCommand::RaiseLevel(level::LEVEL), members].into_iter().chain(commands) {
+        state.apply(state.applied() + 1, &holdfast_cluster::Command::Members(command));
+    }
+    state
+}
+
+fn view(state: &Replicated, authority: Authority) -> View<'_> {
+    View { now: virtual_now(), unix_s: 0, state, authority }
+}
+
+fn creation(secret: &str) -> MemberCommand {
     let token = ApiToken {
         name: "ci".into(),
-        digest: Sha256::digest(SECRET).to_vec(),
+        digest: Sha256::digest(secret).to_vec(),
         role: TokenRole::Admin.into(),
         created_unix_s: 0,
         expires_unix_s: 1,
     };
-    let create = has_token.then_some(MemberCommand::Api(ApiCommand::Create(token)));
-    let mut state = Replicated::new();
-    for command in [MemberCommand::RaiseLevel(level::TOKENS)].into_iter().chain(create) {
-        state.apply(state.applied() + 1, &holdfast_cluster::Command::Members(command));
-    }
-    state
+    MemberCommand::Api(ApiCommand::Create(token))
+}
+
+fn state(has_token: bool) -> Replicated {
+    state_after(has_token.then(|| creation(SECRET)))
 }
 
 impl Daemon {
@@ -37,24 +56,37 @@ impl Daemon {
         authority: Authority,
     ) -> (usize, Vec<(u64, Vec<u8>)>) {
         let mut count = 0;
-        self.server.observe(virtual_now(), state, authority);
+        self.server.control.observe(&view(state, authority));
         while Access::ALL.into_iter().any(|it| self.server.queue(it).due().is_some()) {
             self.virtual_turn(|server, id, kind| {
-                if server.screen((virtual_now(), 0), id, kind, state, authority).is_some() {
+                if server.screen(&view(state, authority), id, kind).is_some() {
                     count += 1;
                     server.answer(virtual_now(), id, done(7));
                 }
             });
         }
-        while let Some(lookup) = self.server.poll_lookup() {
-            lookup.run(false);
+
+        // A command is sent in the turn after the lookup of its user.
+        let mut messages = Vec::new();
+        for _ in 0..2 {
+            for task in self.server.advance(&view(state, authority)) {
+                match task {
+                    Task::LookUp(lookup) => lookup.run(false),
+                    Task::Send(to, bytes) => messages.push((to.0, bytes)),
+                    Task::Reply(..) | Task::Discard(_) => panic!("{task:?}"),
+                }
+            }
         }
-        (count, self.server.advance_relay(virtual_now()))
+        (count, messages)
+    }
+
+    pub(super) fn receive(&mut self, from: u64, bytes: &[u8]) {
+        self.server.receive(&view(&state(false), Authority::Unknown), MemberId(from), bytes);
     }
 
     pub(super) fn receive_on_two_links(&mut self, from: u64, messages: &[(u64, Vec<u8>)]) {
         for (_, bytes) in messages.iter().chain(messages) {
-            self.server.receive_relayed(from, bytes.clone());
+            self.receive(from, bytes);
         }
     }
 }
@@ -91,10 +123,11 @@ fn standby_awaits_two_pages_at_once_and_reports_what_a_failover_leaves_open() {
         [(); 5].map(|()| standby.ask_with_token(RequestKind::SaList(SaListRequest::default())));
     let mut change = standby.ask_with_token(handover(2));
     assert_eq!(standby.settle(&state(true), STANDBY).1.len(), 3);
-    assert!(standby.settle(&state(true), Authority::Member(3)).1.is_empty());
+    assert!(standby.settle(&state(true), AFTER_FAILOVER).1.is_empty());
     assert_eq!(pages.each_mut().map(code), ["unavailable"; 5]);
     assert_eq!(code(&mut change), "waiting");
-    standby.server.advance_relay(virtual_now().plus_secs(10));
+    VIRTUAL_TIME.set(virtual_now().plus_secs(10));
+    standby.settle(&state(true), AFTER_FAILOVER);
     assert_eq!(code(&mut change), "outcome_unknown");
 }
 
@@ -107,8 +140,9 @@ fn another_member_cannot_relay_a_request_without_a_token_or_a_damaged_message() 
         b"Q1".to_vec(),
         b"Q23456789\xff".to_vec(),
         b"R12345678".to_vec(),
+        b"S12345678".to_vec(),
     ] {
-        owner.server.receive_relayed(2, bytes);
+        owner.receive(2, &bytes);
     }
     assert_eq!(owner.settle(&state(true), Authority::Here), (0, Vec::new()));
 }
@@ -133,8 +167,25 @@ fn lagging_standby_uses_its_configuration_only_once_it_has_caught_up() {
 }
 
 #[test]
-fn token_of_a_waiting_change_ends_with_its_expiry_its_revocation_or_a_successor() {
-    let [own, replaced] = [SECRET, "previous"].map(|it| Bearer::new("ci".into(), it));
-    assert!(own.is_valid(&state(true), 0) && !replaced.is_valid(&state(true), 0));
-    assert!(!own.is_valid(&state(true), 1) && !own.is_valid(&state(false), 0));
+fn waiting_change_ends_with_its_client_or_with_the_expiry_revocation_or_successor_of_its_token() {
+    let (mut owner, current) = (Daemon::in_virtual_time(), state(true));
+    let valid = view(&current, Authority::Here);
+    let (_client, mut id) = (owner.ask_with_token(handover(2)), 0);
+    owner.virtual_turn(|server, open, request| {
+        id = server.screen(&valid, open, request).map(|_| open).unwrap();
+    });
+
+    let refusal = |server: &Server, view| Some(server.control.check_caller(&view, id).err()?.code);
+    let (revoked, replaced) = (state(false), state_after([creation("successor")]));
+    assert_eq!(refusal(&owner.server, valid), None);
+    for view in [
+        View { unix_s: 1, ..valid },
+        View { state: &revoked, ..valid },
+        View { state: &replaced, ..valid },
+    ] {
+        assert_eq!(refusal(&owner.server, view).as_deref(), Some("unauthenticated"));
+    }
+
+    owner.server.handle_timeout(virtual_now().plus_ms(IDLE_TIMEOUT_MS));
+    assert_eq!(refusal(&owner.server, valid).as_deref(), Some("interrupted"));
 }

@@ -219,7 +219,7 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
 }
 
 fn settings(tasks: &mut impl Tasks) {
-    tasks.watch(Always, |m| m.settings.forwarded_due(), Member::advance_forwarded);
+    tasks.watch(Always, never, Member::discard_settings);
     tasks.watch(Unlocked, never, Member::exchange_settings);
     tasks.walk(Walk::Plans, Unlocked, |m| m.settings.plans_due(), Member::advance_plans);
     tasks.timer(Unlocked, |m| m.settings.check_due(), Member::continue_check);

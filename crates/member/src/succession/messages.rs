@@ -9,8 +9,8 @@
 //! ```text
 //!    0      1 ...
 //!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
-//!                              | ask placements | placements | settings order | settings answer
-//!                              | settings part | leaving | disconnect | disconnect answer
+//!                              | ask placements | placements | leaving | disconnect
+//!                              | disconnect answer
 //!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused
 //!                              | silence }
 //! ```
@@ -22,9 +22,8 @@ use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::Faults;
 use crate::succession::health::report::HealthReport;
 use crate::targets::placement::{ListRequest, Part};
-use holdfast_api::{Done, Failure};
+use holdfast_api::Failure;
 use holdfast_cluster::{Incarnation, MemberId, Revoked};
-use holdfast_crypto::SecretBytes;
 use holdfast_datapath::PortMacs;
 use holdfast_eap::radius::SessionFilter;
 use holdfast_packet::{MacAddr, Nanos, Side};
@@ -38,8 +37,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// with an envelope version instead, which counts up from 1.
 const FIRST_BYTE: u8 = b'H';
 
-/// The maximum size of a non-Raft message between members, which fits a configuration request as
-/// large as a Raft log entry.
+/// The maximum size of a non-Raft message between members: a Raft log entry with room for
+/// a header.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
 
 /// The maximum length in bytes of a refusal reason in a message between members, which is shown to
@@ -119,31 +118,6 @@ pub(crate) enum MemberMessage {
     NatMappings(NatMappings),
     /// A standby's confirmation that it has applied a batch of NAT mappings.
     NatAck(NatAck),
-    /// An operator's configuration request, forwarded to the owner.
-    SettingsOrder {
-        /// The number that the sending member gave to the forwarded configuration request.
-        number: u64,
-        /// The configuration request, encoded as a log command. Contains secret keys.
-        order: SecretBytes,
-    },
-    /// One part of a configuration request that is too large for one message. As a separate type,
-    /// it makes an older release ignore the whole request instead of applying part of it.
-    SettingsPart {
-        /// The number that the sending member gave to the forwarded configuration request.
-        number: u64,
-        /// The index of this part of a large configuration request, from 0.
-        place: u32,
-        /// Some of the configuration edits, encoded as a log command that says whether it is the
-        /// last part. Contains secret keys.
-        part: SecretBytes,
-    },
-    /// The owner's answer to an operator's configuration request that another member forwarded.
-    SettingsAnswer {
-        /// The number of the forwarded configuration request that this message answers.
-        number: u64,
-        /// The resulting revision, or the reason why the request was refused.
-        outcome: Result<Done, Failure>,
-    },
 }
 
 /// One entry of the owner's neighbour cache.
@@ -286,9 +260,6 @@ impl MemberMessage {
     pub(crate) const fn lane(&self) -> Lane {
         match self {
             Self::Disconnect { .. } | Self::DisconnectAnswer { .. } => Lane::Append,
-            Self::SettingsOrder { .. }
-            | Self::SettingsPart { .. }
-            | Self::SettingsAnswer { .. } => Lane::Append,
             Self::NatMappings(_) | Self::NatAck(_) => Lane::Append,
             Self::AskOpenFlows(_) | Self::OpenFlows(_) => Lane::Append,
             Self::Revoke { .. } | Self::RevokeRefused { .. } => Lane::Append,
@@ -356,27 +327,6 @@ impl MemberMessage {
             }
             Self::AskPlacements(request) => Body::AskPlacements(request.to_wire()),
             Self::Placements(part) => Body::Placements(part.to_wire()),
-            Self::SettingsOrder { number, order } => Body::SettingsRequest(wire::SettingsRequest {
-                number: *number,
-                command: order.as_bytes().to_vec(),
-            }),
-            Self::SettingsPart { number, place, part } => Body::SettingsPart(wire::SettingsPart {
-                number: *number,
-                index: *place,
-                part: part.as_bytes().to_vec(),
-            }),
-            Self::SettingsAnswer { number, outcome } => {
-                let failure = outcome.as_ref().err();
-                Body::SettingsAnswer(wire::SettingsAnswer {
-                    number: *number,
-                    operation: outcome.as_ref().map_or(0, |done| done.operation),
-                    text: outcome
-                        .as_ref()
-                        .map_or_else(|it| it.message.clone(), |it| it.text.clone()),
-                    next_action: failure.map(|it| it.next_action.clone()),
-                    failure: failure.map(Failure::encode_to_vec),
-                })
-            }
         };
         let mut bytes = vec![FIRST_BYTE];
         bytes.extend(wire::Message { body: Some(body) }.encode_to_vec());
@@ -431,22 +381,9 @@ impl MemberMessage {
             }
             Body::AskPlacements(wire) => Self::AskPlacements(ListRequest::from_wire(&wire)),
             Body::Placements(wire) => Self::Placements(Part::from_wire(&wire)?),
-            Body::SettingsRequest(wire) => {
-                Self::SettingsOrder { number: wire.number, order: SecretBytes::new(wire.command) }
-            }
-            Body::SettingsPart(wire::SettingsPart { number, index: place, part }) => {
-                Self::SettingsPart { number, place, part: SecretBytes::new(part) }
-            }
-            Body::SettingsAnswer(wire) => {
-                let wire::SettingsAnswer { number, operation, text, next_action, failure } = wire;
-                let outcome = match (failure, next_action) {
-                    (Some(failure), _) => Err(Failure::decode(&*failure).ok()?),
-                    (None, Some(fix)) => {
-                        Err(Failure::of(holdfast_api::FailureCode::ConfigRejected, &text, &fix))
-                    }
-                    (None, None) => Ok(Done { operation, text, plan: None }),
-                };
-                Self::SettingsAnswer { number, outcome }
+            // The shell gives these to `holdfast-control`.
+            Body::SettingsRequest(_) | Body::SettingsPart(_) | Body::SettingsAnswer(_) => {
+                return None;
             }
         })
     }
@@ -610,18 +547,6 @@ mod tests {
             assert!(MemberMessage::recognises(&bytes));
             assert_eq!(MemberMessage::decode(&bytes), Some(message));
         }
-    }
-
-    #[test]
-    fn refused_configuration_change_is_understood_in_both_directions_during_an_upgrade() {
-        let busy = Failure::temporary("another configuration change is in progress");
-        let answer = MemberMessage::SettingsAnswer { number: 7, outcome: Err(busy) };
-        let mut released = wire::Message::decode(&answer.encode()[1..]).unwrap();
-        let Some(Body::SettingsAnswer(fields)) = &mut released.body else { panic!() };
-        assert!(fields.failure.take().is_some());
-        assert_eq!(fields.next_action.as_deref(), Some("try again in a moment"));
-        let bytes = [vec![FIRST_BYTE], released.encode_to_vec()].concat();
-        assert_eq!(MemberMessage::decode(&bytes), Some(answer));
     }
 
     #[test]

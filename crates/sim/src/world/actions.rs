@@ -7,7 +7,9 @@ use super::lan::Attachment;
 use super::node::{Node, RunState};
 use super::peer::Peer;
 use super::traffic_of;
+use holdfast_api::{RequestKind, ResponseKind};
 use holdfast_cluster::{MemberId, Mutation, SessionPolicy, TargetId, mutated};
+use holdfast_control::Access;
 use holdfast_member::{
     FetchError, Input, MemberConfig, MemberError, OperatorReply, OperatorRequest, TargetEvent,
 };
@@ -342,6 +344,22 @@ impl World {
         let claim = arp::Repr::announcement(host, traffic_of(&mut self.config).addresses.common);
         let frame = claim.frame(MacAddr::BROADCAST).to_vec();
         self.transmit(Side::Outside, Attachment::Host(usize::MAX), frame);
+    }
+
+    /// Makes a request as a client of a member's control socket, so that it is authorized and may be
+    /// forwarded. Returns the number to pass to [`Self::response`].
+    pub fn call(&mut self, id: MemberId, access: Access, request: RequestKind) -> u64 {
+        self.questions = self.questions.saturating_add(1);
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.call(self.questions, access, request);
+        }
+        self.run_node(id);
+        self.questions
+    }
+
+    /// Takes the response to a client's request, if the response has arrived.
+    pub fn response(&mut self, id: MemberId, call: u64) -> Option<ResponseKind> {
+        self.nodes.get_mut(&id)?.take_response(call)
     }
 
     /// Sends an operator request to a member and returns the ID to pass to [`Self::answer`].

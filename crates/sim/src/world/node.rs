@@ -1,7 +1,9 @@
 //! A simulated machine: a member, its workers, and the daemon's plumbing between them.
 
+mod requests;
 mod workers;
 
+use self::requests::Requests;
 use self::workers::{WorkerSlot, start_workers};
 use super::Setup;
 use super::aggregation::Aggregation;
@@ -26,7 +28,7 @@ use holdfast_eap::radius::{Accounting, ErrorCause};
 use holdfast_ike::testing::certificates;
 use holdfast_ipsec::Spi;
 use holdfast_member::{
-    Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output,
+    Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, OperatorRequest, Output,
     OwnerAnnouncement, ReadingPurpose, Traffic, testing,
 };
 use holdfast_packet::testing::Prng;
@@ -131,6 +133,8 @@ pub struct Node {
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
     replies: BTreeMap<u64, OperatorReply>,
+    requests: Requests,
+    commands: Vec<OperatorRequest>,
     /// The downloads of CRLs that wait for [`super::World::serve_crl`], the latest last.
     pub(super) crl_downloads: Vec<holdfast_member::CrlJob>,
     radius: RadiusServer,
@@ -247,6 +251,7 @@ impl Node {
         node.marks.remember(self.marks);
         node.set_shell(self.shell);
         node.accounting = self.accounting;
+        node.commands = self.commands;
         node.disk_health = self.disk_health;
         node.set_nic(self.nic.map(|nic| nic.driver));
         node.start_helpers(self.helpers.map(|it| it.setup).unwrap_or_default(), now.0);
@@ -327,6 +332,8 @@ impl Node {
             events: Vec::new(),
             notices: Vec::new(),
             replies: BTreeMap::new(),
+            requests: Requests::default(),
+            commands: Vec::new(),
             crl_downloads: Vec::new(),
             radius: RadiusServer::default(),
             shell: None,
@@ -468,7 +475,8 @@ impl Node {
         if self.run_state != RunState::Running {
             return marks;
         }
-        let due = self.member_due.map(|local| self.clock.when(local));
+        let due = self.member_due.into_iter().chain(self.requests.control.poll_timeout()).min();
+        let due = due.map(|local| self.clock.when(local));
         // Input that arrived while the controller was busy is processed as soon as it is free.
         let busy_until = self.controller.busy_until;
         let has_input = !self.inbox.is_empty() || self.next_ring.is_some();
@@ -628,7 +636,7 @@ impl Node {
                 while self.is_free(now)
                     && let Some(input) = self.inbox.pop_front()
                 {
-                    self.member.handle(local, input);
+                    self.handle_input(local, input);
                     self.member_due = self.member.next_deadline();
                     self.process_outputs(now, outputs);
                 }
@@ -639,6 +647,9 @@ impl Node {
                 self.process_outputs(now, outputs);
                 if self.is_free(now) {
                     self.take_events(now, outputs);
+                }
+                if self.is_free(now) {
+                    idle &= !self.serve_requests(now, outputs);
                 }
             }
             if self.runs_threads() {
@@ -723,7 +734,10 @@ impl Node {
                 Output::NotifyTarget { target, notice } => {
                     self.notices.push((now, target, *notice));
                 }
-                Output::Operator { id, reply } => drop(self.replies.insert(id, reply)),
+                Output::Operator { id, reply } => self.reply(self.clock.read(now), id, reply),
+                Output::Forward { id, order } => {
+                    self.requests.control.forward_order(self.clock.read(now), id, order);
+                }
                 Output::ReadSettings { purpose, settings, basis } => {
                     let outcome = match &self.shell {
                         Some(shell) => shell.read(&settings),

@@ -29,6 +29,7 @@ mod drains;
 mod failover_reports;
 mod feature_levels;
 mod floods;
+mod forwarding;
 mod full_tunnel;
 mod groups;
 mod handover;
