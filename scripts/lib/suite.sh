@@ -4,6 +4,7 @@
 # The tests that start clusters of real processes, or boot user-mode Linux.
 SYSTEM_TESTS='binary_id(/^holdfast::(bad_input|bootstrap|capture|chaos|claims|clients|daemon|failover|interop|journal)$/)
   or binary_id(/^holdfast::(kernel|load|monitoring|networks|policies|remote_access|routing|services|shards|targets)$/)
+  or binary_id(holdfast::saved_clusters) and test(/^serving::/)
   or test(linux_6_1::)'
 
 # The system tests that `scripts/test` keeps: a tunnel, a failover, a login, NAT and BGP.
