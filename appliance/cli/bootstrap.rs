@@ -68,6 +68,7 @@ pub struct Plan {
 
 /// The source of a new cluster's cluster-wide configuration.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a command has only one")]
 pub enum Shared {
     /// The cluster is a first installation, so the configuration of peers and targets is generated
     /// too.

@@ -1,6 +1,6 @@
 //! The client that sends a request about an invitation to whichever member can answer it.
 
-use super::{BY_HAND, JoinError, RESPONSE_BYTES_MAX, Request, Response, receive, send};
+use super::{JoinError, RESPONSE_BYTES_MAX, Request, Response, receive, send};
 use crate::common::deadline::DeadlineStream;
 use crate::common::pki::{Pin, pinned};
 use crate::common::transport::Segments;

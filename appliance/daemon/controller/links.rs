@@ -3,8 +3,8 @@
 
 use super::{Controller, ControllerError};
 use crate::common::listening::AddressWatch;
+use crate::common::log;
 use crate::common::transport::{Candidates, LaneFault, LinkFault};
-use crate::common::{clock, log};
 use crate::config::Config;
 use holdfast_api::Problem;
 use holdfast_cluster::MemberId;

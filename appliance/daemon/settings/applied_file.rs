@@ -12,7 +12,7 @@
 //! The cluster may replace a user's password with its hash at any time. That is not a change, so
 //! values are compared with the cluster's in their hashed form.
 
-use super::{Edits, Names, note};
+use super::{Edits, Names};
 use crate::common::applied_record::{Digests, FILE, Record};
 use crate::common::durable;
 use crate::config::shared::{Document, setting, text_of};

@@ -71,5 +71,5 @@ pub use generated::response::Kind as ResponseKind;
 pub use generated::*;
 pub use names::Named;
 pub use problems::ProblemCode;
-pub use route::{AccessLevel, Place, Route, Timeout};
+pub use route::{AccessLevel, Place, RequestRoute, Timeout};
 pub use tokens::{SETTINGS_PAGE_MAX, TOKEN_LISTS};

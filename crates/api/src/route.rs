@@ -53,7 +53,7 @@ pub enum Timeout {
 
 /// One row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct RequestRoute {
     /// The access that a local user needs.
     pub access: AccessLevel,
     /// The lowest role that a token needs, or `None` if no token may make the request.
@@ -68,7 +68,7 @@ impl RequestKind {
     /// Returns the request's row of the table.
     #[must_use]
     #[deny(clippy::wildcard_enum_match_arm, reason = "every new request needs a decision")]
-    pub fn route(&self) -> Route {
+    pub fn route(&self) -> RequestRoute {
         use AccessLevel::{Change, Local, Read};
         use Place::{Here, HereWhenCurrent, Owner, OwnerForTokens, OwnerOnly};
         use Timeout::{Commit, Peer, Query, Vote};
@@ -137,7 +137,7 @@ impl RequestKind {
             | Self::RevokeToken(_)
             | Self::SetListener(_) => (Change, None, OwnerOnly, Commit),
         };
-        Route { access, role, place, timeout }
+        RequestRoute { access, role, place, timeout }
     }
 
     /// Returns the access that the request needs.

@@ -358,7 +358,6 @@ fn redirected_child_sa_gets_the_new_peer_address_and_keeps_its_sequence_numbers(
     assert_eq!(log.child(0x1000).ike, new);
     let unknown = log.change(first, vec![redirect(0x7000, true)]);
     assert_eq!(unknown, [Effect::Refused(Refusal::UnknownChildSa(spi(0x7000)))]);
-    let command = Command::Ike { owner: first, changes: vec![redirect(0x1000, false)] };
 }
 
 #[test]

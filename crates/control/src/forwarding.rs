@@ -61,6 +61,7 @@ pub(crate) struct Forwarding {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "few requests are forwarded at a time")]
 enum Purpose {
     /// The owner checks the token for this request.
     Check(RequestKind, WithToken),

@@ -112,6 +112,9 @@ pub struct Control<C> {
     outputs: VecDeque<Output>,
 }
 
+/// The access of a finished request's caller, and the response if that caller is a local client.
+pub type Finished<C> = (Access, Option<(C, Vec<u8>)>);
+
 impl<C> Default for Control<C> {
     fn default() -> Self {
         Self {
@@ -247,7 +250,7 @@ impl<C: Client> Control<C> {
 
     /// Ends the request `id` with the frame of its response. Returns the caller's access, and the
     /// client with the frame if the caller is a local client.
-    pub fn finish(&mut self, id: u64, frame: Vec<u8>) -> Option<(Access, Option<(C, Vec<u8>)>)> {
+    pub fn finish(&mut self, id: u64, frame: Vec<u8>) -> Option<Finished<C>> {
         let Request { caller, access, .. } = self.requests.remove(&id)?;
         match caller {
             Caller::Client(client) => return Some((access, Some((client, frame)))),

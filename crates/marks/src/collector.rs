@@ -151,17 +151,17 @@ mod tests {
 
         let (mut collector, cells) = one_worker();
         cells.queue_packet(0, SaId(2), 1);
-        assert_eq!([(); 2].map(|()| collector.collect(&mut table, |_, _| {})), [None, None]);
+        assert_eq!([(); 2].map(|()| collector.collect(&mut table)), [None, None]);
 
         collector.begin_term();
-        assert_eq!(collector.collect(&mut table, |_, _| {}), Some(vec![1]));
+        assert_eq!(collector.collect(&mut table), Some(vec![1]));
     }
 
     #[test]
     fn every_change_is_copied_once_from_workers_with_different_numbers_of_cells() {
         let sizes = [1_030, 3, 600];
         let cells = sizes.map(|size| Arc::new(MarkCells::new(size)));
-        let (mut collector, mut table) = (Collector::new(cells.to_vec()), Table::default());
+        let mut collector = Collector::new(cells.to_vec());
 
         for (mark, step) in [(1, 1), (2, 511), (3, 8), (4, 1)] {
             let mut expected = Vec::new();
@@ -173,10 +173,9 @@ mod tests {
                 }
             }
 
-            let mut copied = Vec::new();
-            collector.collect(&mut table, |sa, mark| copied.push((sa, mark)));
-            assert_eq!(copied, expected);
-            assert!(expected.iter().all(|(sa, mark)| table.mark(*sa) == Some(*mark)));
+            let mut copied = Table::default();
+            collector.collect(&mut copied);
+            assert_eq!(copied.marks(), expected);
         }
     }
 
@@ -188,9 +187,9 @@ mod tests {
                 collector.begin_term();
             }
             cells.queue_packet(1, SaId(2), 5);
-            let mut copies = 0;
-            collector.collect(&mut Table::default(), |_, _| copies += 1);
-            copies
+            let mut copied = Table::default();
+            collector.collect(&mut copied);
+            copied.marks().len()
         });
         assert_eq!(copies, [1, 0, 1]);
     }

@@ -10,6 +10,7 @@ use crate::{Bottleneck, Marks, Order, Output, Report, View};
 use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_datapath::MarkCells;
 
+use holdfast_ipsec::SaId;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! log entry for each batch. No event speeds that up, so a flood of refused logins cannot fill the log.
 
 use crate::census::Tally;
-use crate::context::Context;
+
 use crate::limits;
 use crate::member::Member;
 use holdfast_api::ConnectionState::{self, BgpDown, Disabled, Initiating, Partial, Up};
@@ -150,7 +150,7 @@ impl Member {
 
         // A tunnel can fail and return between two passes. Times from before this ownership do not
         // show that, because a member that restarts or catches up sees old changes late.
-        let owned_since = self.cx.ownership.since().filter(|_| is_recording);
+        let owned_since = self.cx.ownership.since().filter(|_| self.cx.is_owner());
         match owned_since.is_some_and(|it| self.unix_ms(it) / 1_000 < of_sas) {
             true => recorded.since_unix_s.max(of_sas),
             false => recorded.since_unix_s,

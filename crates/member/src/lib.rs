@@ -129,6 +129,7 @@ mod error;
 mod event;
 mod exposure;
 #[rustfmt::skip]
+#[allow(missing_docs, reason = "generated code")]
 mod generated;
 mod ike;
 mod initiating;

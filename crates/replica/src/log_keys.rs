@@ -15,7 +15,7 @@
 
 use crate::store::LogStore;
 use crate::{ProposalId, ProposeError, Replica, SnapshotData};
-use holdfast_cluster::{Command, Keyring, LogKeys, MemberId, RecipientKey, State, level};
+use holdfast_cluster::{Command, Keyring, LogKeys, MemberId, RecipientKey, State};
 use holdfast_crypto::{Random, SecretBytes};
 use raft::RawNode;
 use raft::eraftpb::Snapshot;

@@ -71,7 +71,7 @@ impl Replica {
     /// still being added does not count.
     #[must_use]
     pub fn is_pair(&self) -> bool {
-        self.knows_itself() && self.established_members().count() == 2
+        self.established_members().count() == 2
     }
 
     /// Returns whether `member` votes, or would get the vote in a switchover.

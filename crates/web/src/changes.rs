@@ -8,7 +8,6 @@ use crate::schema::{MESSAGES, named};
 use holdfast_api::{
     ChangeSettings, Consent, Done, FailureCode, RequestKind, ResponseKind, SettingsPlan,
 };
-use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -413,7 +413,8 @@ mod tests {
             (vec![member, inside], Some(inside))
         );
         assert_eq!(facts.claims(&[Side::Outside], true), Claims::default());
-        assert_eq!(peers.hidden, [Ipv4Addr::new(10, 3, 0, 0)..=Ipv4Addr::new(10, 3, 0, 255)]);
+        let pool = Ipv4Addr::new(10, 3, 0, 0)..=Ipv4Addr::new(10, 3, 0, 255);
+        assert_eq!(peers.hidden, [pool]);
         facts.allows_nat_bypass = true;
         assert_eq!(facts.claims(&Side::ALL, false).peers.hidden, []);
         let containers =

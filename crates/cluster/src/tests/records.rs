@@ -279,7 +279,7 @@ fn child_sa_with_any_algorithm_round_trips() {
         (parameters.inbound_key, parameters.outbound_key) = (key.clone(), key);
         let changes = vec![put_ike(IKE), put_child(IKE, parameters)];
         let command = Command::Ike { owner: owner(1, 1, 2), changes };
-        assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
+        assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command));
     }
 }
 

@@ -65,7 +65,7 @@ fn raft_commands_for_sa_key_invalidation_and_node_start_round_trip() {
         Command::TakeOwnershipAndRetireKeys { owner: owner(2, 4, 7) },
         Command::Members(started_command),
     ] {
-        assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
+        assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command));
     }
 }
 

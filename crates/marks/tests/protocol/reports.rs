@@ -24,7 +24,7 @@ struct Pair {
 
 fn view(voters: u64) -> Order {
     let configuration = Configuration::of_voters((0..voters).map(MemberId));
-    Order::View(View { configuration, registered: [(STANDBY, 1)].into(), ..View::default() })
+    Order::View(View { configuration, registered: [(STANDBY, 1)].into() })
 }
 
 impl Pair {
@@ -109,7 +109,7 @@ fn gate_is_open_only_while_the_owner_is_the_only_voter() {
 fn packet_waits_until_the_process_that_holds_its_mark_is_registered() {
     let configuration = Configuration::of_voters([OWNER, STANDBY]);
     let previous_process = [(STANDBY, 0)].into();
-    let outdated = View { configuration, registered: previous_process, ..View::default() };
+    let outdated = View { configuration, registered: previous_process };
     let mut pair = Pair::leading(Order::View(outdated));
 
     let ticket = pair.receive(1);

@@ -87,7 +87,6 @@ pub(super) enum Outcome {
 pub(super) struct Download {
     /// The CRL's expiry time, or the fault of a CRL that is applied nevertheless.
     pub(super) result: Result<Option<u64>, DownloadFailure>,
-    pub(super) is_delta: bool,
     /// The downloaded CRL, or `None` if it is the same as the CRL already in use.
     pub(super) changed: Option<Arc<StoredCrl>>,
 }
@@ -287,7 +286,7 @@ impl DownloadPlan {
             let bytes = with_point.as_deref().unwrap_or(new.der());
             Arc::new(StoredCrl::new(bytes, CrlOrigin { signer: new.signer(), unix_s }))
         });
-        Ok(Download { result, is_delta, changed })
+        Ok(Download { result, changed })
     }
 }
 

@@ -283,8 +283,7 @@ fn to_record(change: Change) -> StateChange {
             StateChange::DeleteIkeSa { spi: spi(ike), expected_owner: None }
         }
         Change::PutChildSa { ike, parameters, replaces } => {
-            let later = UnknownFields::NONE;
-            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, unknown_fields: later }
+            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, encrypted_keys: None }
         }
         Change::RedirectChildSa { inbound_spi, local, remote, encapsulation } => {
             StateChange::RedirectChildSa { inbound_spi, local, remote, encapsulation }

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::succession::Succession;
 use holdfast_api::Problem;
-use holdfast_cluster::{MemberId, level};
+use holdfast_cluster::MemberId;
 use holdfast_datapath::FurtherCommon;
 use holdfast_ike::LocalAddresses;
 use holdfast_packet::{Nanos, Side};

@@ -342,7 +342,6 @@ impl Networks {
         &mut self,
         cx: &mut Context,
         tables: &mut TablesKeeper,
-        succession: &Succession,
         now: Nanos,
     ) {
         let speaks = cx.is_active_owner(now);

@@ -311,7 +311,6 @@ impl Member {
     fn notices(&self, now: Nanos) -> Vec<Problem> {
         self.crls
             .notices(&self.cx, self.ike.unix_s(now))
-            .into_iter()
             .chain(self.initiator.notices(&self.cx))
             .chain(self.tunnel_notices(now))
             .chain(self.targets.silence_notices(&self.cx.config))

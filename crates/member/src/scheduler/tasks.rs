@@ -185,7 +185,7 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
     tasks.watch(
         Always,
         |m| m.networks.queries_due(),
-        |m, now| m.networks.query_neighbours(&mut m.cx, &mut m.tables, &m.succession, now),
+        |m, now| m.networks.query_neighbours(&mut m.cx, &mut m.tables, now),
     );
     tasks.watch(Always, never, |m, now| {
         m.targets.doubt_keys(&m.cx, now, |address| m.networks.is_target_up(address));

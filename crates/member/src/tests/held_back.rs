@@ -38,10 +38,9 @@ impl Fixture {
     }
 
     fn put(&mut self, parameters: ChildSaParameters, replaces: Option<Spi>) -> Spi {
-        let (inbound_spi, ike, later) =
-            (parameters.inbound_spi, self.child.ike, UnknownFields::NONE);
+        let (inbound_spi, ike) = (parameters.inbound_spi, self.child.ike);
         let parameters = Box::new(parameters);
-        self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields: later });
+        self.change(StateChange::PutChildSa { ike, parameters, replaces, encrypted_keys: None });
         let child = self.state.child(inbound_spi).unwrap().clone();
         self.tables.add(&child, &self.state);
         inbound_spi

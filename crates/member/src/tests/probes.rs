@@ -5,8 +5,8 @@ use crate::networks::frames::parse_ip;
 use crate::replacement::NewConfig;
 use crate::succession::config_digests::PeerDigests;
 use crate::testing::COMMON;
-use crate::{Connection, Input, Member, MemberConfig, Output, Probes, SourceNat, Traffic};
-use holdfast_cluster::level;
+use crate::{Connection, Input, Member, Output, Probes, SourceNat, Traffic};
+
 use holdfast_datapath::{AddressesV6, OutsideV6, Prefix, WorkerCommand, WorkerEvent};
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::{AddressRange, TrafficSelector};

@@ -43,7 +43,7 @@ fn disk(sas: u32) -> Recovered {
         let inbound_spi = Spi::new(1_000 + number).unwrap();
         let mut bytes = record.to_vec();
         bytes[at..at + 4].copy_from_slice(&inbound_spi.get().to_be_bytes());
-        let (ike, later) = (IkeSpi(number.into()), UnknownFields::NONE);
+        let ike = IkeSpi(number.into());
         let parameters = Box::new(ChildSaParameters { inbound_spi, ..child.clone() });
         let state_of_ike = SecretBytes::new(bytes);
         let changes = vec![
@@ -52,9 +52,8 @@ fn disk(sas: u32) -> Recovered {
                 connection: "road".into(),
                 state: state_of_ike,
                 login_revision: 0,
-                unknown_fields: later.clone(),
             },
-            StateChange::PutChildSa { ike, parameters, replaces: None, unknown_fields: later },
+            StateChange::PutChildSa { ike, parameters, replaces: None, encrypted_keys: None },
         ];
         index += 1;
         state.apply(index, &Command::Ike { owner, changes });

@@ -112,7 +112,7 @@ fn router_forwards_only_replies_and_masqueraded_flows_to_a_peer_behind_source_na
         machine.site.visit(PEER);
     }
 
-    let socket = std::net::UdpSocket::bind((SECOND, 0)).unwrap();
+    let socket = UdpSocket::bind((SECOND, 0)).unwrap();
     socket.send_to(b"own", (PEER, 9)).unwrap();
     assert!(machine.site.received().iter().any(|it| it.ends_with(b"own")));
     sh("nft 'table ip nat { chain o { type nat hook postrouting priority 100; masquerade; }; }'");

@@ -56,7 +56,7 @@ impl Aggregation {
 
     /// Converts a replicator's marks, which are frame numbers, to packet numbers.
     pub(super) fn convert_report(self, mut report: Report) -> Report {
-        if let Report::Adopted(marks) | Report::Uncovered(marks) = &mut report {
+        if let Report::Adopted(marks) = &mut report {
             marks.iter_mut().for_each(|(_, mark)| *mark = self.last(*mark));
         }
         report

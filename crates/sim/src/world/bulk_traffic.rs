@@ -31,8 +31,8 @@ impl World {
         let (ike, total) = (state.ike_sas().next()?.0, state.children().len() + sas as usize);
         let put = |sa| {
             let parameters = Box::new(crowd.parameters(sa)?);
-            let later = UnknownFields::NONE;
-            Some(StateChange::PutChildSa { ike, parameters, replaces: None, unknown_fields: later })
+
+            Some(StateChange::PutChildSa { ike, parameters, replaces: None, encrypted_keys: None })
         };
         // All reservations are made first, because each one searches the children of the IKE SA.
         let entry = |first| {

@@ -62,9 +62,7 @@ fn stopped_with_old_data(mutation: Option<Mutation>) -> World {
 fn start(world: &mut World) -> MemberId {
     MEMBERS.into_iter().for_each(|id| world.restart(id, true).unwrap());
     let leader = |world: &World| {
-        let leads = |id: &MemberId| {
-            holdfast_member::testing::replica(world.node(*id).unwrap().member()).is_leader()
-        };
+        let leads = |id: &MemberId| testing::replica(world.node(*id).unwrap().member()).is_leader();
         MEMBERS.into_iter().find(leads)
     };
     world.run_until(TIMEOUT_MS, |world| leader(world).is_some()).expect("a leader");

@@ -1,7 +1,6 @@
 //! The behavior of each takeover policy after a failover, and how long flows stall.
 
 use super::*;
-use holdfast_api::{RequestKind, ResponseKind, SaListRequest};
 use holdfast_ike::SyncSupport;
 use holdfast_ipsec::AddressRange;
 use std::net::IpAddr;

@@ -29,7 +29,6 @@ const HARMLESS_CHECKS: &[Check] = &[
     Check::ClientUnsupported,
     Check::IdentityOpen,
     Check::IdentityDomain,
-    Check::LevelChangesLogin,
     Check::ConnectionsOverlap,
     Check::UserMissing,
     Check::GroupEmpty,
