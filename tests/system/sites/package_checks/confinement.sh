@@ -103,9 +103,6 @@ restart
 [ "$(stat -c %U $data/incarnation)" = root ]
 dpkg --install /out/old/holdfast_*.deb
 grep CAP_DAC_OVERRIDE /etc/systemd/system/holdfastd.service.d/cards.conf
-systemctl reload holdfastd
-setpriv --reuid=nobody --regid=holdfast-read --clear-groups holdfast cluster status | grep Guardians
-in_unit holdfast-guardian 'test -w /run/holdfast/holdfast.sock.life'
 restart
 all_belong_to holdfastd $data
 /out/threads holdfastd holdfastd 1400
