@@ -34,8 +34,7 @@ impl Member {
     /// Brings the records of the next batch of connections up to date.
     pub(crate) fn record_connections(&mut self, now: Nanos) {
         let due = now.plus_ms(limits::CONNECTION_PASS_PAUSE_MS);
-        let is_ready =
-            self.knows_tunnels(now) && self.takes_logins() && !self.cx.level_may_rise(now);
+        let is_ready = self.knows_tunnels(now) && self.takes_logins();
         let ready = self.cx.ownership.owner().filter(|_| is_ready);
 
         // A new owner's initiator takes all subnets for missing until it has seen the loaded SAs.

@@ -49,14 +49,7 @@ impl Context {
     /// Returns whether this member became the owner so recently that a running member may not have
     /// reported to it yet.
     pub(crate) fn is_new_owner(&self, now: Nanos) -> bool {
-        now.ms_since(self.ownership.since().unwrap_or(now)) < limits::LEVEL_TIMEOUT_MS
-    }
-
-    /// Returns whether the other members' reports to this new owner may still raise the cluster's
-    /// feature level. New IKE SAs are not accepted during that time.
-    pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
-        let level = self.level();
-        self.is_new_owner(now) && self.replica.pending_level().is_none_or(|to_come| level < to_come)
+        now.ms_since(self.ownership.since().unwrap_or(now)) < limits::NEW_OWNER_MS
     }
 }
 

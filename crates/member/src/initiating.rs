@@ -233,7 +233,7 @@ impl Initiator {
         let outdated = self.outdated_from.map_or(0, |from| all.saturating_sub(from));
         cx.budget.spend(outdated.min(limits::INITIATORS_PER_ROUND));
         self.update_some(now, &cx.config);
-        if !is_ike_ready || cx.level_may_rise(now) {
+        if !is_ike_ready {
             return;
         }
         let (from, mut due) = match self.review.take() {

@@ -163,8 +163,7 @@ impl Replica {
     /// Returns the feature level that the cluster will reach without an operator's command, given
     /// the levels that its members support. Returns `None` while that depends on a member that has
     /// not advertised its level.
-    #[must_use]
-    pub fn pending_level(&self) -> Option<u32> {
+    pub(crate) fn pending_level(&self) -> Option<u32> {
         let ready = self.level_ready()?;
         Some(if self.level_is_held() { self.state.membership().level() } else { ready })
     }

@@ -79,14 +79,6 @@ impl Ike {
         self.sas.by_spi.get(&spi).is_some_and(|sa| sa.rekeying_ike())
     }
 
-    /// Returns whether the peer that has created the Child SA `child` in the IKE SA `ike` may be a
-    /// remote access client. Such a peer keeps a Child SA whose rekey it refuses.
-    #[must_use]
-    pub fn may_be_client(&self, ike: IkeSpi, child: Spi) -> bool {
-        let sa = self.sas.of_child(child).or_else(|| self.sas.by_spi.get(&ike).map(Box::as_ref));
-        sa.is_none_or(|sa| sa.is_client(&self.settings))
-    }
-
     /// Returns the counters of IKE events, such as established SAs, rekeys and refused messages.
     #[must_use]
     pub const fn counters(&self) -> &IkeCounters {

@@ -71,12 +71,8 @@ pub const UNKNOWN_SPI_PAUSE_MS: u64 = 10_000;
 /// costs one Raft commit and one IKE exchange.
 pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 
-/// The longest time for which a new owner ignores handshakes until all members have reported their
-/// feature level.
-///
-/// After bootstrap or the last member's upgrade this takes only moments, and peers retransmit.
-/// After this time, the owner uses the level that all members are known to support.
-pub const LEVEL_TIMEOUT_MS: u64 = 3_000;
+/// The time after a takeover within which every running member reports to the new owner.
+pub const NEW_OWNER_MS: u64 = 3_000;
 
 /// The maximum number of session events that wait for the workers' traffic counters, and of
 /// deleted Child SAs whose counters are still accepted after that wait.
