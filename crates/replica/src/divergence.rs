@@ -35,8 +35,7 @@ pub(crate) struct SnapshotRequest {
 
 impl SnapshotRequest {
     /// Makes raft-rs answer every append with a request for a snapshot that includes the conflict at
-    /// `index`. An older snapshot would end before the entries that this member has acknowledged,
-    /// and a leader of an earlier release continues after those entries.
+    /// `index`. An older snapshot would end before the entries that this member has acknowledged.
     fn make(&mut self, raft: &mut Raft<LogStore>, term: u64, index: u64) {
         self.term = term;
         raft.pending_request_snapshot = index;

@@ -367,7 +367,7 @@ mod tests {
             assert_eq!(tail, content);
             let bytes = bytes.into_vec();
             assert!(Envelope::decode(bytes.clone()).unwrap() == envelope, "{length} bytes");
-            // Compare with the plain encoding that older releases wrote.
+            // Compare with the plain encoding of raft-rs.
             let plain = envelope.message.write_to_bytes().unwrap();
             assert_eq!(Message::parse_from_bytes(&plain).unwrap(), envelope.message);
             assert_eq!(bytes.len() - HEADER_LEN, plain.len() + usize::from(length == 0) * 2);
@@ -375,20 +375,20 @@ mod tests {
     }
 
     #[test]
-    fn member_info_is_a_protobuf_field_that_earlier_releases_skip() {
+    fn member_info_is_an_optional_protobuf_field_beside_the_raft_message() {
         let bytes = sample().encode().unwrap().into_vec();
         let (_, body) = bytes.split_first_chunk::<HEADER_LEN>().unwrap();
         let mut message = Message::parse_from_bytes(body).unwrap();
         assert!(message.unknown_fields.get(MEMBER_INFO_FIELD).is_some());
         message.unknown_fields = UnknownFields::new();
         assert_eq!(message, sample().message);
-        // A message without a note, as older releases send it, is accepted.
+        // A message without these fields is accepted.
         let bytes = Envelope { member_info: None, process: 0, forgotten_until: 0, ..sample() }
             .encode()
             .unwrap()
             .into_vec();
-        let earlier = Envelope::decode(bytes).unwrap();
-        assert_eq!((earlier.member_info, earlier.process, earlier.forgotten_until), (None, 0, 0));
+        let plain = Envelope::decode(bytes).unwrap();
+        assert_eq!((plain.member_info, plain.process, plain.forgotten_until), (None, 0, 0));
     }
 
     #[test]

@@ -123,7 +123,7 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
 /// One run of a cluster member's daemon process, identified by the random number that it chose at
-/// startup. The number is 0 for older releases, which do not send it.
+/// startup. The number 0 identifies no process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) member: MemberId,

@@ -75,7 +75,7 @@ pub(super) fn parse(text: &str) -> Result<Entry, String> {
         [first, ref conditions @ ..] => Entry::Network(network(text, denies, first, conditions)?),
         [] => return Err(misspelt(text, "remove the empty entry")),
     };
-    // A member of the previous release could not parse such an entry.
+    // Release 0.3.0 refuses such an entry, so its members could not parse the configuration.
     let is_keyword = |word: &&str| is(word, &["established"]) || after(word, "from:").is_some();
     if text.contains(char::is_control) && (denies || words.iter().skip(1).any(is_keyword)) {
         return Err(format!("{text:?} has a tab or a line break; separate its words with spaces"));

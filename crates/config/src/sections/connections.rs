@@ -190,7 +190,7 @@ pub(super) fn connection(
 }
 
 /// Returns a parser of proposals that suggests the keywords for a vendor's spelling. A file must have
-/// the keywords, because older members read its text.
+/// the keywords, because a member of release 0.3.0 may read its text.
 fn proposal<T: FromStr<Err = ProposalError>>(
     protocol: Protocol,
 ) -> impl Fn(&DeValue<'_>) -> Result<T, String> {

@@ -1,4 +1,4 @@
-//! A compact form of the replay window, which a switchover records until the cluster uses marks.
+//! A compact form of the replay window, as the record of a Child SA stores it.
 //!
 //! ```text
 //!   numbers   ... 90 91 92 93 94 95 96 97 98 99 100      right edge 100

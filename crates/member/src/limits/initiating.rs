@@ -18,8 +18,7 @@ pub const INITIATORS_PER_ROUND: usize = 512;
 /// The maximum number of initiated connections that an error message or `holdfast status` names.
 pub const INITIATORS_SHOWN: usize = 20;
 
-/// The page size of the list of connections that the gateway can initiate. Tools of earlier
-/// releases fetch only one page, and those releases allowed no more connections than this.
+/// The page size of the list of connections that the gateway can initiate.
 pub const INITIATOR_LIST_MAX: usize = 1_024;
 
 /// The longest delay before initiating again after the first failure. It doubles with each further

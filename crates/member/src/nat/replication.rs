@@ -192,7 +192,6 @@ impl Sender {
     }
 
     fn send(&mut self, cx: &mut Context, keeper: &NatKeeper, now: Nanos, is_last: bool) -> bool {
-        // Blocks exist only at a feature level at which every member knows these messages.
         let Some(owner) = cx.ownership.owner().filter(|_| keeper.has_blocks()) else {
             self.standbys.clear();
             return false;

@@ -13,8 +13,7 @@
 //! as bids, and one that hears a higher bid begins again. A member that is blocked or has no majority
 //! does not bid, so it holds up nobody.
 //!
-//! An answer counts only once the host that it names has confirmed it (see `suspects`). It has no effect
-//! at a feature level at which the operator could not turn the probes off.
+//! An answer counts only once the host that it names has confirmed it (see `suspects`).
 
 mod suspects;
 

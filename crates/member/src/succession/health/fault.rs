@@ -142,8 +142,6 @@ impl fmt::Display for Fault {
             }
             Self::Lossy(side) => write!(f, "frames are lost on the {} network", side.name()),
             Self::Queue(side) => write!(f, "a queue of the {} NIC is stuck", side.name()),
-            // Upgrades recognize the next three texts in the status of any release, so they must
-            // not change.
             Self::Disk => f.write_str("its disk is stalled or very slow"),
             Self::Commits => f.write_str("its log entries did not reach the other members"),
             Self::Lease => f.write_str("its replication link was too slow or lossy for a lease"),
