@@ -108,6 +108,11 @@ pub struct Status {
     /// Whether the sender's `[addresses]` differ from the owner's.
     #[prost(bool, tag = "10")]
     pub addresses_differ: bool,
+    /// Bits 0 and 1 of `faults`. Release 0.3.0 overwrites those bits with these fields.
+    #[prost(bool, tag = "11")]
+    pub outside_mute: bool,
+    #[prost(bool, tag = "12")]
+    pub inside_mute: bool,
     /// The ID of the sender's flow placement list; 0 for none.
     #[prost(uint64, tag = "15")]
     pub placements: u64,

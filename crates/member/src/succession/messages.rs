@@ -19,7 +19,7 @@ use crate::generated::message::Body;
 use crate::generated::{self as wire, NatAck, NatMappings};
 use crate::settings::Verdict;
 use crate::succession::config_digests::{Digests, Entries};
-use crate::succession::health::fault::Faults;
+use crate::succession::health::fault::{Fault, Faults};
 use crate::succession::health::report::HealthReport;
 use crate::targets::placement::{ListRequest, Part};
 use holdfast_api::Failure;
@@ -402,6 +402,8 @@ impl StatusMessage {
             stalled_workers: self.fitness.stalled_workers,
             warm: self.fitness.warm,
             addresses_differ: self.fitness.addresses_differ,
+            outside_mute: self.fitness.faults.contains(Fault::Silent(Side::Outside)),
+            inside_mute: self.fitness.faults.contains(Fault::Silent(Side::Inside)),
             faults: self.fitness.faults.0,
             outside_verified: self.fitness.is_verified(Side::Outside),
             inside_verified: self.fitness.is_verified(Side::Inside),
@@ -493,7 +495,6 @@ impl StatusExtension {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::succession::health::fault::Fault;
     use proptest::prelude::*;
 
     const FIT: Fitness = Fitness::FIT;
@@ -560,16 +561,24 @@ mod tests {
     }
 
     #[test]
-    fn status_of_a_warm_member_with_a_fault_has_the_fields_that_level_35_reads() {
+    fn previous_release_reads_the_faults_of_a_warm_member() {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
-        let mut fitness = FIT;
-        fitness.faults.set(Fault::Silent(Side::Inside), true);
-        let status =
-            StatusMessage { incarnation: Incarnation(7), port_macs, inside: (None, None), fitness };
+        let (incarnation, inside) = (Incarnation(7), (None, None));
+        for fault in [Fault::Silent(Side::Outside), Fault::Silent(Side::Inside), Fault::Disk] {
+            let mut fitness = FIT;
+            fitness.faults.set(fault, true);
+            let status = StatusMessage { incarnation, port_macs, inside, fitness };
+            let wire = status.to_wire(&StatusExtension::default());
 
-        let bytes = status.to_wire(&StatusExtension::default()).encode_to_vec();
-        // Field 19 has bit 1 of the faults, and field 20 is true.
-        assert!(bytes.windows(6).any(|it| it == [0x98, 1, 2, 0xa0, 1, 1]));
+            // These are the steps of release 0.3.0.
+            let mut read = Faults(wire.faults);
+            read.set(Fault::Silent(Side::Outside), wire.outside_mute);
+            read.set(Fault::Silent(Side::Inside), wire.inside_mute);
+            assert_eq!(read, fitness.faults);
+
+            // That release takes the warm-up from field 7 or field 20.
+            assert!(wire.encode_to_vec().windows(3).any(|it| it == [0xa0, 1, 1]));
+        }
     }
 
     proptest! {
