@@ -197,7 +197,13 @@ fn sa_list_shows_refused_requests_of_established_peers() {
 
 #[test]
 fn status_of_a_healthy_cluster_matches_the_expected_text() {
-    let status = Status { ike_sas: 1, child_sas: vec![samples::child_sa(1)], ..samples::status() };
+    let status = Status {
+        ike_sas: 1,
+        child_sas: vec![samples::child_sa(1)],
+        child_sas_total: 1,
+        child_sas_ready: 1,
+        ..samples::status()
+    };
     let ran = status_of(&status, &["status"]);
     assert_eq!(ran.exit, Exit::Ok);
     assert_eq!(

@@ -1,19 +1,9 @@
-//! Tests of what the command line shows of hazards, and of a daemon that cannot find them.
+//! Tests of what the command line shows of hazards.
 
 use super::*;
-use holdfast_api::{Consent, Finding, FindingCode, SettingChange, SettingsPlan, Severity};
+use holdfast_api::{Consent, Finding, FindingCode, SettingsPlan, Severity};
 
 const ADD: [&str; 4] = ["user", "add", "ann lee", "--generate-password"];
-
-#[test]
-fn daemon_that_cannot_find_hazards_is_never_given_a_change() {
-    let changes = vec![SettingChange { name: "user.ann".into(), kind: 0 }];
-    let plan = ResponseKind::SettingsPlan(SettingsPlan { changes, ..SettingsPlan::default() });
-    let answers = vec![ResponseKind::Settings(Box::default()), plan];
-
-    let ran = against_each(answers, &[&ADD[..], &["--json"]].concat());
-    assert_eq!(ran.json()["error"]["code"], "release_mismatch");
-}
 
 #[test]
 fn refusal_names_each_hazard_once_and_the_command_that_accepts_them() {

@@ -352,6 +352,8 @@ pub(super) fn worst_status(sas: u32) -> Status {
         }),
         ike_sas: sas,
         child_sas: child_sas(sas),
+        child_sas_total: u64::from(sas),
+        child_sas_ready: u64::from(sas.div_ceil(2)),
         targets: targets(255).targets,
         drops: (1..=90).map(|_| drops().reasons[2].clone()).collect(),
         started_unix_ms: 0,

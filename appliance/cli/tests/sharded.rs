@@ -304,7 +304,8 @@ fn member_may_stop_only_if_every_shard_keeps_its_majority() {
     let machine = Machine::new();
     let may_stop = || stopping::may_stop(&machine.run(&[], "status --json", Exit::Ok).json(), 2);
     may_stop().unwrap();
-    machine.daemon(1).status.cluster.as_mut().unwrap().members[2].connected = false;
+    let obstacle = Some("the majority needs it".to_owned());
+    machine.daemon(1).status.cluster.as_mut().unwrap().members[1].stop_obstacle = obstacle;
     assert!(may_stop().unwrap_err().message.contains("in shard 1, the majority"));
 }
 

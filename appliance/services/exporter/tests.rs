@@ -15,7 +15,8 @@ use std::os::unix::net::UnixListener;
 /// The timeout for a response from the exporter. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A mock daemon that answers every request with a status that contains only its role.
+/// A mock daemon without events, which answers every other request with a status that contains only
+/// its role.
 struct Daemon {
     dir: tempfile::TempDir,
     role: Arc<Mutex<Role>>,
@@ -36,7 +37,10 @@ impl Daemon {
                     let Some(bytes) = reader.next_message().unwrap() else { continue };
                     let request = holdfast_api::Request::decode(&*bytes).unwrap().kind.unwrap();
                     let status = Status { role: (*lock(&role)).into(), ..Status::default() };
-                    let kind = Some(ResponseKind::Status(Box::new(status)));
+                    let kind = Some(match &request {
+                        RequestKind::Events(_) => ResponseKind::Events(Default::default()),
+                        _ => ResponseKind::Status(Box::new(status)),
+                    });
                     lock(&requests).push(request);
                     stream.write_all(&encode_frame(&Response { kind }).unwrap()).unwrap();
                 }

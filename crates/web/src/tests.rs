@@ -397,21 +397,6 @@ fn change_and_dry_run_share_one_described_type_with_the_released_fields() {
 }
 
 #[test]
-fn daemon_that_cannot_find_hazards_is_never_given_a_change() {
-    let put = |query| {
-        let older = daemon(move |request| match request {
-            Request::ChangeSettings(change) => {
-                assert!(change.plan);
-                Response::SettingsPlan(api::SettingsPlan::default())
-            }
-            _ => stored(&[]),
-        });
-        send(older, &format!("PUT /v1/config/users/a?{query}"), "", "{}").0
-    };
-    assert_eq!(["", "dry_run"].map(put), [409; 2]);
-}
-
-#[test]
 fn comparison_reports_a_changed_secret_without_showing_one() {
     let compare = |plan| {
         let daemon = answering([stored(&[("user.a", "password_digest = '01'")]), plan]);

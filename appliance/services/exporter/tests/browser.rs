@@ -123,6 +123,7 @@ fn respond(request: RequestKind) -> ResponseKind {
         }
         RequestKind::WithToken(it) => respond(it.inner().filter(RequestKind::only_reads).unwrap()),
         RequestKind::Status(_) => ResponseKind::Status(Box::new(single_machine())),
+        RequestKind::Events(_) => ResponseKind::Events(Default::default()),
         RequestKind::SaList(page) => {
             let after = page.after_ike_spi.unwrap_or(0);
             let last = SESSIONS.min(after + SA_LIST_MAX as u64);
