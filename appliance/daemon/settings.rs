@@ -178,6 +178,14 @@ pub struct Version {
     held: Names,
 }
 
+impl Version {
+    /// Returns the file's settings, with the content of the key files that they name.
+    #[must_use]
+    pub const fn settings(&self) -> &SettingMap {
+        &self.settings
+    }
+}
+
 /// The controller's handle to the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub struct SettingsReader {

@@ -21,6 +21,7 @@ use crate::daemon::settings::{
 use holdfast_api::{
     Consent, Done, Failure, FailureCode, FailureKind, Problem, ResponseKind, SettingsPlan,
 };
+use holdfast_cluster::SettingMap;
 use holdfast_member::{Discarded, OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 use holdfast_plan::Origin;
@@ -116,8 +117,10 @@ pub(super) struct FileEdits {
     pub(super) contested: Option<Problem>,
     /// The consent of the last reload. It also applies to retries, for which nobody may be waiting.
     consent: Option<Consent>,
-    /// Whether all operators of the last reload gave `--keep-connected`. It also applies to retries.
+    /// Whether all operators of the last reload gave `--keep-connected`.
     keep_connected: bool,
+    /// The file's settings as an unfinished reload with `--keep-connected` has read them.
+    flagged_file: Option<SettingMap>,
 }
 
 impl FileEdits {
@@ -132,6 +135,15 @@ impl FileEdits {
         let others =
             (omitted > 0).then(|| Problem::more_config_errors(counted(omitted, "more error")));
         self.faults = shown.chain(others).collect();
+    }
+
+    /// Returns whether `--keep-connected` applies to the settings that were just read from the file. A
+    /// retry reads the file again, and may find a later edit, such as the replacement of a leaked key.
+    fn keeps_connected(&mut self, purpose: Purpose, file: &SettingMap) -> bool {
+        if purpose == Purpose::Reload {
+            self.flagged_file = self.keep_connected.then(|| file.clone());
+        }
+        self.flagged_file.as_ref() == Some(file)
     }
 
     fn schedule_retry(&mut self) {
@@ -295,6 +307,7 @@ impl Controller {
             let unused = Discarded::new("a file's settings", (edits, version));
             return self.parts.storage.discard(unused);
         }
+        let spares_users = self.file_edits.keeps_connected(purpose, version.settings());
         self.file_edits.stage = Stage::Submitted(version);
         log::info!(
             event = "configuration",
@@ -308,7 +321,7 @@ impl Controller {
         let record = AuditRecord::new(caller, CONFIG_CHANGE, serde_json::json!({ "note": note }));
         server.audit.begin(clock::now(), FILE_EDITS_REQUEST, record);
         let request = SettingsRequest {
-            spares_users: self.file_edits.keep_connected,
+            spares_users,
             ..SettingsRequest::new(RequestedSettings::Some(edits), note)
         };
         let consent = self.file_edits.consent.clone();
@@ -386,6 +399,10 @@ impl Controller {
     /// Records the final result of applying the configuration file, and answers the operators who
     /// wait for it.
     fn finish_reload(&mut self, verdict: Result<Done, Problem>) {
+        if let Some(flagged) = self.file_edits.flagged_file.take() {
+            self.parts.storage.discard(Discarded::new("a file's settings", flagged));
+        }
+
         let file = &mut self.file_edits;
         (file.retry_at, file.retry_delay_ms, file.reloaded) = (None, 0, None);
         file.refusal = verdict.as_ref().err().cloned();
@@ -437,4 +454,28 @@ fn restart_needed(sections: &[String]) -> Option<Problem> {
 fn in_common(mut one: Consent, other: Consent) -> Consent {
     one.accept.retain(|code| other.accept.contains(code));
     one
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::Setting;
+
+    fn file(text: &str) -> SettingMap {
+        let mut all = SettingMap::new();
+        all.insert("connection.a".to_owned(), Setting::new(1, text.as_bytes().into()));
+        all
+    }
+
+    #[test]
+    fn keep_connected_applies_to_a_retry_only_if_the_file_is_unchanged() {
+        let mut edits = FileEdits { keep_connected: true, ..FileEdits::default() };
+        assert!(edits.keeps_connected(Purpose::Reload, &file("psk = 'a'")));
+        assert!(edits.keeps_connected(Purpose::Submit, &file("psk = 'a'")));
+        assert!(!edits.keeps_connected(Purpose::Submit, &file("psk = 'b'")));
+
+        edits.keep_connected = false;
+        assert!(!edits.keeps_connected(Purpose::Reload, &file("psk = 'a'")));
+        assert!(!edits.keeps_connected(Purpose::Submit, &file("psk = 'a'")));
+    }
 }
