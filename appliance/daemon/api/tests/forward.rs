@@ -20,7 +20,7 @@ fn let_time_pass(seconds: u64) {
 }
 
 /// Returns the first bytes of the messages, without the questions for the applied index.
-fn kinds(messages: &[(u64, Vec<u8>)]) -> String {
+pub(super) fn kinds(messages: &[(u64, Vec<u8>)]) -> String {
     messages.iter().map(|(_, bytes)| char::from(bytes[0])).filter(|it| *it != 'I').collect()
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the requests that a standby's server passes to the owner's, in virtual time.
 
+use super::forward::kinds;
 use super::*;
 use holdfast_api::{SaListRequest, TokenRole};
 use holdfast_cluster::{
@@ -122,8 +123,8 @@ fn standby_awaits_two_pages_at_once_and_reports_what_a_failover_leaves_open() {
     let mut pages =
         [(); 5].map(|()| standby.ask_with_token(RequestKind::SaList(SaListRequest::default())));
     let mut change = standby.ask_with_token(handover(2));
-    assert_eq!(standby.settle(&state(true), STANDBY).1.len(), 3);
-    assert!(standby.settle(&state(true), AFTER_FAILOVER).1.is_empty());
+    assert_eq!(kinds(&standby.settle(&state(true), STANDBY).1), "QQQ");
+    assert_eq!(kinds(&standby.settle(&state(true), AFTER_FAILOVER).1), "");
     assert_eq!(pages.each_mut().map(code), ["unavailable"; 5]);
     assert_eq!(code(&mut change), "waiting");
     VIRTUAL_TIME.set(virtual_now().plus_secs(10));

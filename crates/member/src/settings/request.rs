@@ -232,6 +232,7 @@ impl Keeper {
             let next_action = "see `holdfast config log`";
             return Err(Failure::of(FailureCode::NotApplicable, &message, next_action));
         }
+        refuse_witness(cx)?;
         let confirmation = Content::Confirmation(settings.generation());
         self.submit(cx, now, operator, confirmation, String::new())
     }
@@ -302,16 +303,21 @@ fn check_revision(expected: Option<u64>, settings: &Settings) -> Result<(), Fail
     Err(Failure::of(FailureCode::RevisionMismatch, &message, next_action))
 }
 
+/// Refuses a request on a witness, from which the owner accepts no order.
+fn refuse_witness(cx: &Context) -> Result<(), Failure> {
+    if !cx.config.is_witness() {
+        return Ok(());
+    }
+    let message = "a witness does not use the cluster-wide configuration";
+    let next_action = "run the command on a member that is not a witness";
+    Err(Failure::of(FailureCode::ConfigUnavailable, message, next_action))
+}
+
 /// Checks that the cluster-wide configuration can be changed now.
 fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
     let refused =
         |message, next_action| Failure::of(FailureCode::ConfigUnavailable, message, next_action);
-    if cx.config.is_witness() {
-        return Err(refused(
-            "a witness does not use the cluster-wide configuration",
-            "run the command on a member that is not a witness",
-        ));
-    }
+    refuse_witness(cx)?;
     if cx.replica.state().is_locked() {
         return Err(refused(
             "this member has not received the log key",
