@@ -149,8 +149,10 @@ fn only_the_frozen_module_names_a_feature_level_below_the_floor() {
     // The schemas say which stored data may lack a field.
     let is_generated =
         |file: &Path| file.iter().any(|it| it == "generated" || it == "generated.rs");
-    // `level` also means a CPU's instruction set or the log's verbosity there.
-    let is_product = |file: &Path| !file.starts_with(root().join("perf"));
+    // The word has other meanings in the benchmarks and in the packet path, which knows no cluster.
+    let is_product = |file: &Path| {
+        !["perf", "crates/datapath"].iter().any(|it| file.starts_with(root().join(it)))
+    };
 
     let mut offences = Vec::new();
     for file in all_rust_files() {

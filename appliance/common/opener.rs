@@ -77,7 +77,9 @@ fn is_default_credential(path: &Path, config: &Path) -> bool {
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
     let stem = name.strip_suffix(".pem").or(name.strip_suffix(".key")).unwrap_or_default();
     path.parent() == config.parent()
-        && (stem == "ca" || stem.starts_with("member-") || name == gateway_ca::KEY_FILE)
+        && (stem == "ca"
+            || stem.starts_with("member-")
+            || [gateway_ca::KEY_FILE, super::saved_crls::FILE].contains(&name))
 }
 
 fn open(path: &Path, user: User) -> io::Result<File> {
@@ -145,6 +147,7 @@ mod tests {
         assert_eq!(read("holdfast.toml"), config);
         assert_eq!(read("keys/ca.key"), "keys/ca.key");
         assert!(read("keys/absent").starts_with("No such file"));
+        assert!(read(crate::common::saved_crls::FILE).starts_with("No such file"));
         assert!(read("keys").starts_with("Is a directory"));
         for other in ["a", "b", "keys/member-1.key", "keys/link/../b", "b\0", "."] {
             assert!(read(other).ends_with("does not name this file"), "{other}");

@@ -119,7 +119,7 @@ pub(super) struct FileEdits {
     consent: Option<Consent>,
     /// Whether all operators of the last reload gave `--keep-connected`.
     keep_connected: bool,
-    /// The file's settings as an unfinished reload with `--keep-connected` has read them.
+    /// The file's settings as an unfinished reload has read them.
     flagged_file: Option<SettingMap>,
 }
 
@@ -137,13 +137,16 @@ impl FileEdits {
         self.faults = shown.chain(others).collect();
     }
 
-    /// Returns whether `--keep-connected` applies to the settings that were just read from the file. A
-    /// retry reads the file again, and may find a later edit, such as the replacement of a leaked key.
-    fn keeps_connected(&mut self, purpose: Purpose, file: &SettingMap) -> bool {
+    /// Returns `--keep-connected` and the consent for the settings that were just read from the file. A
+    /// retry reads the file again, and may find a later edit, for which the operator gave neither.
+    fn flags_for(&mut self, purpose: Purpose, file: &SettingMap) -> (bool, Option<Consent>) {
         if purpose == Purpose::Reload {
-            self.flagged_file = self.keep_connected.then(|| file.clone());
+            self.flagged_file = Some(file.clone());
         }
-        self.flagged_file.as_ref() == Some(file)
+        if self.flagged_file.as_ref() == Some(file) {
+            return (self.keep_connected, self.consent.clone());
+        }
+        (false, self.consent.clone().map(|it| Consent { accept: Vec::new(), ..it }))
     }
 
     fn schedule_retry(&mut self) {
@@ -307,7 +310,7 @@ impl Controller {
             let unused = Discarded::new("a file's settings", (edits, version));
             return self.parts.storage.discard(unused);
         }
-        let spares_users = self.file_edits.keeps_connected(purpose, version.settings());
+        let (spares_users, consent) = self.file_edits.flags_for(purpose, version.settings());
         self.file_edits.stage = Stage::Submitted(version);
         log::info!(
             event = "configuration",
@@ -324,7 +327,6 @@ impl Controller {
             spares_users,
             ..SettingsRequest::new(RequestedSettings::Some(edits), note)
         };
-        let consent = self.file_edits.consent.clone();
         let review = Review {
             shows_plan: consent.is_some(),
             consent: consent.unwrap_or_default(),
@@ -468,14 +470,15 @@ mod tests {
     }
 
     #[test]
-    fn keep_connected_applies_to_a_retry_only_if_the_file_is_unchanged() {
-        let mut edits = FileEdits { keep_connected: true, ..FileEdits::default() };
-        assert!(edits.keeps_connected(Purpose::Reload, &file("psk = 'a'")));
-        assert!(edits.keeps_connected(Purpose::Submit, &file("psk = 'a'")));
-        assert!(!edits.keeps_connected(Purpose::Submit, &file("psk = 'b'")));
+    fn flags_of_a_reload_apply_to_a_retry_only_if_the_file_is_unchanged() {
+        let consent =
+            Some(Consent { accept: vec!["access_widened".to_owned()], ..Consent::default() });
+        let given = (true, consent.clone());
+        let mut edits = FileEdits { keep_connected: true, consent, ..FileEdits::default() };
+        assert_eq!(edits.flags_for(Purpose::Reload, &file("psk = 'a'")), given);
+        assert_eq!(edits.flags_for(Purpose::Submit, &file("psk = 'a'")), given);
 
-        edits.keep_connected = false;
-        assert!(!edits.keeps_connected(Purpose::Reload, &file("psk = 'a'")));
-        assert!(!edits.keeps_connected(Purpose::Submit, &file("psk = 'a'")));
+        let none = (false, Some(Consent::default()));
+        assert_eq!(edits.flags_for(Purpose::Submit, &file("psk = 'b'")), none);
     }
 }

@@ -131,9 +131,6 @@ pub enum Mutation {
     PeersMeetAtRouter,
     /// A bug injected in simulations: inside hosts reach a peer past its source NAT.
     NatBypassed,
-    /// A bug injected in simulations: a new cluster stays at the first feature level until all its
-    /// members have appeared.
-    FoundersWaitForAll,
     /// A bug injected in simulations: the status counts members that share a machine as if they
     /// failed separately.
     MachinesUncounted,

@@ -185,7 +185,8 @@ impl Marks {
         answered.insert(cx.config.id, cx.replica.process());
         let is_needless = cx.ownership.retires_keys()
             || state.children().len() == 0
-            || mutated(Mutation::ContinuityAssumed);
+            || mutated(Mutation::ContinuityAssumed)
+            || mutated(Mutation::MigrationKeepsKeys);
         let may_answer =
             |id| self.view.counts(answered, id) || cx.replica.is_registered_and_active(id);
         let inherited = cx.restart.inherited_marks(&cx.replica);

@@ -169,14 +169,17 @@ impl Replica {
     }
 
     /// Returns whether raising the cluster's feature level needs an operator's command. This never
-    /// applies to a new cluster, which has no earlier release to roll back to.
+    /// applies to a new cluster, which has no earlier release to roll back to. A migration cannot be
+    /// undone, so it also needs that command while any member is absent or too old.
     pub(crate) fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.peers.info(*id));
+        let lacks_member = || members.iter().any(|id| self.supported_level(*id).is_none());
         self.state.membership().configuration().is_some()
             && (self.config.manual_level_raise
                 || self.config.is_on_trial
-                || others.any(|info| info.manual_level_raise))
+                || others.any(|info| info.manual_level_raise)
+                || self.is_below_floor() && lacks_member())
     }
 
     /// Sets whether this member's release may still be rolled back, which keeps the cluster at its
@@ -212,7 +215,7 @@ impl Replica {
     ///
     /// A new cluster takes the level of the majority that founds it, because a machine that arrives
     /// days later must not keep older rules in force. If that machine runs an older release, it halts
-    /// and asks for an upgrade. A majority also takes an older state to the floor, but no further.
+    /// and asks for an upgrade. With a majority, an older state can reach the floor, but no more.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
         let shown = |id: MemberId| self.supported_level(id);
@@ -225,10 +228,8 @@ impl Replica {
 
         // Members that start together answer the first leader at once.
         let has_waited = self.steps.has_led_for(self.now(), self.config.timing.promise_ns() / 2);
-        let is_decided = self.is_below_floor()
-            && has_waited
-            && !mutated(Mutation::FoundersWaitForAll)
-            && self.configuration.reached(shown).is_some();
+        let is_decided =
+            self.is_below_floor() && has_waited && self.configuration.reached(shown).is_some();
         let is_new = membership.configuration().is_none();
         is_decided.then_some(if is_new { lowest } else { level::FLOOR })
     }

@@ -14,7 +14,8 @@
 //! retired before the marks come into use. A crash between the two entries only retires them again.
 //! A new cluster takes the same steps.
 //!
-//! An upgrade that may still be rolled back does not pass the floor. Nothing is served then.
+//! The first step cannot be undone. It waits for every member, and for the end of every hold, unless
+//! the operator finalizes the upgrade. Nothing is served until then.
 
 use crate::Replica;
 use crate::envelope::MessageError;
@@ -33,15 +34,16 @@ impl Replica {
         !self.is_below_floor() && self.state.membership().uses_marks()
     }
 
-    /// Returns whether the migration waits for the operator, or for the end of a release's trial.
+    /// Returns whether the migration waits for a member, for the operator or for the end of a trial.
     #[must_use]
     pub fn is_held_below_floor(&self) -> bool {
         self.is_below_floor() && self.level_is_held()
     }
 
-    /// Returns whether `member` runs this release, which cannot serve at the level that is held.
+    /// Returns whether `member` cannot serve at the level that is held. Only the previous release can.
     pub(crate) fn needs_held_migration(&self, member: MemberId) -> bool {
-        self.is_held_below_floor() && self.supported_level(member) == Some(level::LEVEL)
+        self.is_held_below_floor()
+            && (member == self.config.id || self.supported_level(member) != Some(level::FLOOR))
     }
 
     /// Returns the feature level that a member advertises, unless that is below the floor.

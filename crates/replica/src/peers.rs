@@ -1,7 +1,7 @@
 //! The facts about the other members that come from their messages and not from the log.
 
 use crate::generated::MemberInfo;
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, level};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
@@ -36,6 +36,11 @@ impl Peers {
 
     pub(crate) fn info(&self, member: MemberId) -> Option<&MemberInfo> {
         self.infos.get(&member)
+    }
+
+    /// Forgets a member that is too old, because its next process may be upgraded and need not say so.
+    pub(crate) fn forget_too_old(&mut self, member: MemberId) {
+        self.infos.retain(|id, info| *id != member || info.level >= level::FLOOR);
     }
 
     pub(crate) fn infos(&self) -> impl Iterator<Item = (MemberId, &MemberInfo)> {

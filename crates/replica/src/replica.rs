@@ -306,6 +306,7 @@ impl Replica {
             return;
         }
         self.node.report_unreachable(member.0);
+        self.peers.forget_too_old(member);
         self.snapshots_sent.fail(&mut self.node, member);
         self.drive(now);
     }

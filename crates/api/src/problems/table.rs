@@ -20,9 +20,9 @@ problems! {
     MemberTooOld = member_too_old(member, level) about member:
         "member {member} is refused, because its release supports only feature level {level}",
         "upgrade all members to 0.3.0 first, or stop all members and start them with the new release";
-    UpgradeHeld = upgrade_held(level):
-        "this release serves nothing at feature level {level}, and the level is held so that the upgrade can be rolled back",
-        "return to the previous release and upgrade to 0.3.0 first, or run `holdfast cluster finalize` on the leader";
+    MigrationWaiting = migration_waiting(level):
+        "this member cannot serve until the cluster's data is migrated from feature level {level}",
+        "start all members with this release and without `finalize = \"by hand\"`, or run `holdfast cluster finalize` on the leader; to keep the tunnels up, upgrade to 0.3.0 first instead";
     MemberRemoved = member_removed():
         "this member was removed from the cluster",
         "stop the daemon on this member";

@@ -38,7 +38,7 @@ fn released_file() -> String {
     };
     [
         RELEASED
-            .replace("[cluster]\n", "[cluster]\nlevel_max = 6\n")
+            .replace("[cluster]\n", "[cluster]\nlevel_max = 35\n")
             .replace("[addresses]\n", addresses)
             .replace("delivery = \"clear\"", "delivery = \"marked\""),
         format!("[[credential]]\nname = \"own\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n"),

@@ -66,7 +66,7 @@ impl Tables {
 
     /// Returns whether a shared port has read `frame` from the machine's kernel.
     fn is_from_kernel(&self, frame: &[u8]) -> bool {
-        ethernet::View::parse(frame).is_ok_and(|it| it.source() == self.own_mac(Side::Inside))
+        ethernet::View::parse(frame).is_ok_and(|it| it.source() == self.port_mac(Side::Inside))
     }
 
     fn admits(&self, slot: SaSlot, peer: &NatPeer, packet: &[u8], is_from_kernel: bool) -> bool {

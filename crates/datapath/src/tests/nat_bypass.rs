@@ -75,6 +75,14 @@ fn machines_other_network_reaches_a_translated_peer_only_through_the_kernel() {
     assert_eq!(bench.drops(), [(NatBypassed, 1)].into());
     assert!(!explain(&mut bench, FlowKey::parse(&packet).unwrap().reversed()).needs_nat_port);
 
+    // The kernel's frames have the port's own address, even if the cluster uses a virtual one.
+    let port = holdfast_packet::MacAddr([2, 0, 0, 0, 7, 7]);
+    let ports = crate::PortMacs { outside: port, inside: port };
+    bench.tables.virtual_router = Some(crate::VirtualRouter { ports, v6: INSIDE_MAC });
+    bench.publish();
+    bench.receive(Side::Inside, &frame::ethernet_frame(INSIDE_MAC, port, &packet));
+    assert_eq!(bench.download(&[]), only(&packet));
+
     bench.tables.tunnel.allows_nat_bypass = true;
     bench.publish();
     assert_eq!(bench.download(std::slice::from_ref(&packet)), only(&packet));

@@ -39,6 +39,10 @@ const READS: [[&[u8]; 2]; 2] = [
     ],
 ];
 
+/// The second update as an owner writes it: the higher mark as an increment, and the freed slot.
+const LARGE_INCREMENT: &[u8] =
+    b"M\x09\x03\x04\xac\x02\x09\x02\x09\x03\x06\x0f\xed\xff\xff\xff\x0f\x01\x00\x00";
+
 /// Another second update: increments of 3 and 200, and a new SA.
 const INCREMENTS: &[u8] = b"M\x09\x03\x04\xac\x02\x09\x02\x09\x03\x04\x02\x07\xc0\x01\x05\x06\x01";
 
@@ -59,7 +63,7 @@ fn view() -> Order {
 
 #[test]
 fn owner_writes_the_stored_requests_and_reads_their_replies() {
-    let [read, first, second, probe] = EXCHANGES;
+    let [read, first, _, probe] = EXCHANGES;
     let (now, cells) = (Nanos::ZERO, Arc::new(MarkCells::new(2)));
     let mut owner = Replicator::new(OWNER, 1, vec![Arc::clone(&cells)]);
     owner.handle_order(now, view());
@@ -74,7 +78,7 @@ fn owner_writes_the_stored_requests_and_reads_their_replies() {
 
     let ticket = cells.queue_packet(1, SAS[1], 1 << 32);
     owner.handle_order(now, Order::Forget(vec![SAS[0]]));
-    assert_eq!(sent(&mut owner, now), [second[0]]);
+    assert_eq!(sent(&mut owner, now), [LARGE_INCREMENT]);
 
     let later = now.plus_ms(2);
     assert_eq!(sent(&mut owner, later), [probe[0]]);

@@ -336,7 +336,7 @@ impl Member {
             add(Problem::member_too_old(member, level));
         }
         if self.cx.replica.is_held_below_floor() {
-            add(Problem::upgrade_held(self.cx.level()));
+            add(Problem::migration_waiting(self.cx.level()));
         }
         lease_problems(&self.cx, &self.succession, now, &mut add);
         for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {

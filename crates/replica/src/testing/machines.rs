@@ -157,6 +157,7 @@ impl Network {
             effects: Vec::new(),
             replaced: 0,
             persist: true,
+            claimed_term: 0,
             peers: BTreeMap::new(),
         });
         self.drain(id);

@@ -46,6 +46,8 @@ pub(super) struct Running {
     pub(super) effects: Vec<Effect>,
     pub(super) replaced: u64,
     pub(super) persist: bool,
+    /// The last term in which the member has claimed the ownership.
+    pub(super) claimed_term: u64,
     /// The addresses that the simulated member uses for the other members.
     pub(super) peers: BTreeMap<MemberId, crate::LinkAddresses>,
 }
@@ -344,6 +346,20 @@ impl Network {
         self.owner().expect("just seen")
     }
 
+    /// Lets a leader claim the ownership once in each term, as soon as the log accepts that.
+    fn claim(&mut self, id: MemberId) {
+        let (now, takes_ownership) = (self.local_now(id), self.conditions.take_ownership);
+        let Some(Running { replica, claimed_term, .. }) = &mut self.node_mut(id).running else {
+            return;
+        };
+        let may_claim = replica.is_leader() && !replica.is_witness(id) && !replica.is_below_floor();
+        if takes_ownership && may_claim && *claimed_term != replica.term() {
+            *claimed_term = replica.term();
+            let take = Command::TakeOwnership { owner: replica.owner_claim() };
+            replica.propose(now, &take).expect("a new leader may propose");
+        }
+    }
+
     /// Processes the next event or timer that is due by `end_ns`. If there is none, advances the
     /// time to `end_ns` and returns `false`.
     fn step_until(&mut self, end_ns: u64) -> bool {
@@ -448,6 +464,7 @@ impl Network {
                     running.applied.push((index, term));
                     running.effects.extend(effects);
                 }
+                self.claim(id);
             }
             Output::StateReplaced { index } => {
                 self.note_hash(id, index);
@@ -455,17 +472,7 @@ impl Network {
                     running.replaced += 1;
                 }
             }
-            Output::RoleChanged { role: Role::Leader, .. }
-                if self.conditions.take_ownership
-                    && !self.replica(id).is_some_and(|replica| replica.is_witness(id)) =>
-            {
-                let now = self.local_now(id);
-                if let Some(running) = &mut self.node_mut(id).running {
-                    let owner = running.replica.owner_claim();
-                    let take = Command::TakeOwnership { owner };
-                    running.replica.propose(now, &take).expect("a new leader may propose");
-                }
-            }
+            Output::RoleChanged { role: Role::Leader, .. } => self.claim(id),
             Output::MembersChanged { others, .. } => {
                 if let Some(running) = &mut self.node_mut(id).running {
                     running.peers = others;

@@ -48,20 +48,44 @@ fn member_below_the_floor_is_refused_until_it_is_upgraded() {
 }
 
 #[test]
-fn older_members_do_not_count_towards_the_majority_that_migrates() {
+fn majority_does_not_migrate_past_an_older_member() {
     let mut network = old_cluster();
-    start(&mut network, ONE, LEVEL);
-    [TWO, THREE].into_iter().for_each(|id| start(&mut network, id, FLOOR - 1));
+    [ONE, TWO].into_iter().for_each(|id| start(&mut network, id, LEVEL));
+    start(&mut network, THREE, FLOOR - 1);
     network.run_for_ms(3_000);
 
-    assert!(network.replica(ONE).unwrap().is_below_floor());
+    assert!([ONE, TWO].iter().all(|id| network.replica(*id).unwrap().is_held_below_floor()));
     assert_eq!(network.owner(), None);
+
+    network.crash(THREE);
+    start(&mut network, THREE, LEVEL);
+    let owner = network.run_until_owned();
+    network.run_for_ms(500);
+    assert!(network.replica(owner).unwrap().is_migrated());
 }
 
 #[test]
-fn majority_migrates_to_the_floor_and_leaves_the_next_level_to_all_members() {
+fn refusal_ends_with_the_connection_to_the_older_process() {
+    let (mut network, owner) = settled(1, Conditions::default());
+    let old = others(&network, owner)[0];
+    network.crash(old);
+    start(&mut network, old, FLOOR - 1);
+    network.run_for_ms(500);
+
+    network.crash(old);
+    network.with_replica(owner, |replica, now| replica.peer_down(now, old));
+    assert_eq!(too_old(&network, owner), []);
+}
+
+#[test]
+fn majority_migrates_only_on_command_and_leaves_the_next_level_to_all_members() {
     let mut network = old_cluster();
     [ONE, TWO].into_iter().for_each(|id| network.start(id));
+    network.run_for_ms(3_000);
+    let leader = leader(&network);
+    assert_eq!(network.replica(leader).unwrap().level_held_back(), Some(FLOOR));
+
+    network.propose(leader, &Command::Members(MemberCommand::RaiseLevel(FLOOR))).unwrap();
     let owner = network.run_until_owned();
     network.run_for_ms(500);
     assert!(network.replica(owner).unwrap().is_migrated());

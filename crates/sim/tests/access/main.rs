@@ -190,8 +190,3 @@ fn model_detects_a_user_of_another_domain() {
 fn model_detects_a_wider_connection_that_uses_the_addresses_of_a_narrower_one() {
     assert_detected(Mutation::OwnershipNeedsTunnel, 1, "which belongs to");
 }
-
-#[test]
-fn model_detects_a_new_cluster_that_waits_for_its_late_member() {
-    assert_detected(Mutation::FoundersWaitForAll, 1, "got the connection None");
-}

@@ -124,7 +124,7 @@ fn held_upgrade_serves_nothing_below_the_floor_and_says_why_until_it_is_finalize
 
     let leader = status(&mut world, MEMBERS[0]).cluster.leader.unwrap();
     let problems = status(&mut world, leader).problems;
-    assert_eq!(problems[0].code, ProblemCode::UpgradeHeld.name());
+    assert_eq!(problems[0].code, ProblemCode::MigrationWaiting.name());
 
     let reply = ask(&mut world, leader, OperatorRequest::FINALIZE);
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");

@@ -56,15 +56,16 @@ fn urgent_rekey_that_waits_for_its_ike_sa_stays_ahead_of_later_ones() {
 }
 
 #[test]
-fn strict_takeover_policy_reports_sas_with_possible_replays_without_rekeying_them() {
-    let mut renewals = takeover(3, TakeoverPolicy::Strict);
+fn sa_that_is_left_to_its_peer_is_reported_and_not_rekeyed() {
+    let mut renewals = takeover(3, TakeoverPolicy::Renew);
+    (0..3).for_each(|it| renewals.leave_to_peer(spi(it)));
+    [0, 2].into_iter().for_each(|it| renewals.passed_ambiguous_zone(spi(it)));
     renewals.ambiguous(spi(1));
     assert_eq!(renewals.due(), None);
     assert_eq!(renewals.counts(), RenewalCounts { ambiguous: 1, ..RenewalCounts::default() });
     assert_eq!(renewals.continuity(spi(1)), Continuity::Ambiguous);
     renewals.passed_ambiguous_zone(spi(1));
     assert_eq!(renewals.continuity(spi(1)), Continuity::Certain);
-    assert_eq!(renewals.continuity(spi(2)), Continuity::Silent);
 }
 
 #[test]
