@@ -48,7 +48,7 @@ pub(crate) mod message {
         /// One part of a configuration request that is too large for one message.
         #[prost(message, tag = "11")]
         SettingsPart(super::SettingsPart),
-        /// The sender stops on purpose. Sent only to members whose status messages have `health`.
+        /// The sender stops on purpose.
         #[prost(message, tag = "12")]
         Leaving(()),
         /// A RADIUS server's Disconnect-Request, forwarded to the owner.

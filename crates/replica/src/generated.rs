@@ -18,7 +18,7 @@ pub struct MemberInfo {
     /// The cluster member's boot counter, which increases at each start of its daemon.
     #[prost(uint64, tag = "53")]
     pub incarnation: u64,
-    /// The random number that identifies the member's process, or 0 for older releases.
+    /// The random number that identifies the member's process.
     #[prost(fixed64, tag = "54")]
     pub process: u64,
     /// Whether the member wants the cluster's feature level to rise only on an operator's command.
@@ -85,7 +85,7 @@ pub struct RaftExtensions {
     /// Present in heartbeats, heartbeat responses and vote requests.
     #[prost(message, optional, tag = "1000")]
     pub sender: ::core::option::Option<MemberInfo>,
-    /// The random number that identifies the sender's process, or 0 for older releases.
+    /// The random number that identifies the sender's process.
     #[prost(fixed64, tag = "1001")]
     pub process: u64,
     /// In a pre-vote response, the last term in which the sender does not vote, because it may have

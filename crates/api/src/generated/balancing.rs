@@ -102,8 +102,7 @@ pub struct Target {
     #[prost(uint64, optional, tag = "121")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows: ::core::option::Option<u64>,
-    /// Whether the backend server has no open flows besides those in `open_flows`; absent from older
-    /// releases.
+    /// Whether the backend server has no open flows besides those in `open_flows`.
     #[prost(bool, optional, tag = "122")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows_complete: ::core::option::Option<bool>,
@@ -130,8 +129,7 @@ pub struct FlowList {
     #[prost(message, optional, tag = "4")]
     #[serde(skip)]
     pub next: ::core::option::Option<FlowListRequest>,
-    /// The total number of flows. Set only on the last page, and never by members running older
-    /// releases.
+    /// The total number of flows. Set only on the last page.
     #[prost(uint64, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flows_total: ::core::option::Option<u64>,

@@ -124,8 +124,7 @@ pub struct ChildSa {
     /// owner (active node) or are rejected.
     #[prost(uint64, tag = "10")]
     pub inbound_floor: u64,
-    /// The highest inbound sequence number that this member knows to be authenticated. Below feature
-    /// level 26, it is the upper bound in the replicated log.
+    /// The highest inbound sequence number that this member knows to be authenticated.
     #[prost(uint64, tag = "11")]
     pub inbound_horizon: u64,
     /// Whether a standby could take over the Child SA pair immediately.

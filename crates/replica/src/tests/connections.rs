@@ -57,7 +57,7 @@ fn tcp_stall_of_200_ms_keeps_the_lease_with_two_heartbeat_connections() {
 
 #[test]
 fn random_tcp_stalls_lose_the_lease_with_one_connection_but_not_with_two() {
-    const MS: u64 = 30_000;
+    const MS: u64 = 60_000;
     let mut lapsed = 0;
     for seed in 63..67 {
         let (mut network, owner) = settled(seed, conditions(0, false));

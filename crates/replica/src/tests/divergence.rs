@@ -191,7 +191,10 @@ fn member_halts_and_keeps_its_data_if_empty_members_have_created_a_new_cluster()
     for (seed, commits) in (0..).zip([0, 1, 8, 80].repeat(6)) {
         let (mut network, [former, leader, follower]) = emptied(seed);
         for index in 1..=commits {
-            network.propose(leader, &drain(100 + index)).unwrap();
+            // The first entries are the leader's own.
+            if !replica(&network, leader).is_below_floor() {
+                network.propose(leader, &drain(100 + index)).unwrap();
+            }
             network.run_until("a commit", 2_000, |it| replica(it, leader).status().commit >= index);
         }
         if commits < 8 {

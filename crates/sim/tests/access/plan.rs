@@ -513,7 +513,7 @@ fn run(seed: u64) -> Vec<Trial> {
         });
     }
 
-    daemon.set_request(Author::Command.request());
+    daemon.set_request(Author::Reload.request());
     trials.extend(slips::make(seed, &mut cluster, &surveys.last().unwrap().config));
     trials
 }

@@ -292,13 +292,14 @@ fn large_change_from_a_standby_survives_duplicated_and_reordered_parts_at_both_l
 
 #[test]
 fn trial_is_confirmed_through_a_standby_and_a_witness_refuses_at_once() {
-    let mut world = super::settings::configured(Setup { witnesses: 1, ..Setup::default() });
+    let mut world = connected(Setup { witnesses: 1, shared_settings: true, ..Setup::default() });
+    world.run_for_ms(500);
     let (owner, witness) = (owner(&world), MemberId(3));
     let standby = MemberId(3 - owner.0);
 
-    let mut trial = super::settings::edit("target.t1", Some("5"));
+    let mut trial = settings::edit("target.t1", Some("5"));
     trial.confirm_within_s = 60;
-    let reply = super::settings::change(&mut world, owner, trial);
+    let reply = settings::change(&mut world, owner, trial);
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     world.run_for_ms(100);
 

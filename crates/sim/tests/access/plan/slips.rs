@@ -29,6 +29,7 @@ const KEY: &str = "the key of hooli";
 const DISTANT_DNS: Ipv4Addr = Ipv4Addr::new(10, 70, 0, 53);
 /// The address that some slips give to a peer, although it is someone else's.
 const TAKEN: Ipv4Addr = Ipv4Addr::new(10, 4, 0, 53);
+const DEFAULT_SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 80);
 const FIRST_TARGET: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 11);
 
 /// The options of the connection `hooli`, unless a slip has others.
@@ -38,6 +39,7 @@ const HOOLI: [(&str, &str); 4] = [
     ("local_ts", "['0.0.0.0/0']"),
     ("remote_ts", "['10.4.0.0/24']"),
 ];
+const ALL_LOCAL: &str = "local_ts = ['0.0.0.0/0']";
 const BGP: &str = "link = '169.254.0.1/16'\nremote_asn = 'external'";
 
 /// The name and the options of a setting.
@@ -101,6 +103,13 @@ fn of_partners() -> Vec<Slip> {
             |it| announced_lengths(it).is_some_and(|all| !all.contains(&0)),
         ),
         Slip {
+            code: FindingCode::RestrictionOmitted.name(),
+            subject: "connection.hooli",
+            entries: vec![("connection.hooli", like_hooli("").replace(ALL_LOCAL, VALUE))],
+            values: ["local_ts = ['203.0.113.82']", ""],
+            works: |it| !reaches(it, "hooli.example", DEFAULT_SERVICE),
+        },
+        Slip {
             code: FindingCode::DefaultServiceEmptied.name(),
             subject: "target.t1",
             entries: vec![
@@ -108,7 +117,7 @@ fn of_partners() -> Vec<Slip> {
                 ("service.mail", "addresses = ['203.0.113.84']\ntargets = ['VALUE']".to_owned()),
             ],
             values: ["t2", "t1"],
-            works: |it| reaches(it, "hooli.example", Ipv4Addr::new(203, 0, 113, 80)),
+            works: |it| reaches(it, "hooli.example", DEFAULT_SERVICE),
         },
     ]
 }
