@@ -323,9 +323,7 @@ fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStat
         authority_days: context.certificate_expiries.1.map(|it| it.days),
         of_former_authority: context.using_previous_ca.clone(),
         level_held_back: reply.level_held_back,
-        held_back: Vec::from_iter(
-            (reply.level_held_back == Some(level::LEVEL)).then(|| level::NEW_FEATURES.to_owned()),
-        ),
+        held_back: Vec::from_iter(reply.level_held_back.map(|to| level::gain(to).to_owned())),
     }
 }
 

@@ -25,5 +25,13 @@ pub const FLOOR: u32 = 35;
 /// NAT cannot be bypassed, and the log records withdrawn credentials.
 pub const SAFE_DEFAULTS: u32 = 36;
 
-/// What an operator gets by raising the cluster from [`FLOOR`] to [`LEVEL`].
-pub const NEW_FEATURES: &str = "peers no longer meet at the router, source NAT keeps other hosts out, replacing a pre-shared key closes its SAs";
+/// Returns what an operator gets by raising the cluster to the level `to`.
+#[must_use]
+pub const fn gain(to: u32) -> &'static str {
+    match to {
+        ..=FLOOR => "service by this release, after which no member can be downgraded",
+        _ => {
+            "peers no longer meet at the router, source NAT keeps other hosts out, replacing a pre-shared key closes its SAs"
+        }
+    }
+}

@@ -215,7 +215,8 @@ impl Replica {
     ///
     /// A new cluster takes the level of the majority that founds it, because a machine that arrives
     /// days later must not keep older rules in force. If that machine runs an older release, it halts
-    /// and asks for an upgrade. With a majority, an older state can reach the floor, but no more.
+    /// and asks for an upgrade. A majority can take an older state only to the floor, and
+    /// only while no older member runs.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
         let shown = |id: MemberId| self.supported_level(id);
@@ -228,8 +229,10 @@ impl Replica {
 
         // Members that start together answer the first leader at once.
         let has_waited = self.steps.has_led_for(self.now(), self.config.timing.promise_ns() / 2);
-        let is_decided =
-            self.is_below_floor() && has_waited && self.configuration.reached(shown).is_some();
+        let is_decided = self.is_below_floor()
+            && has_waited
+            && self.configuration.reached(shown).is_some()
+            && self.too_old_members().next().is_none();
         let is_new = membership.configuration().is_none();
         is_decided.then_some(if is_new { lowest } else { level::FLOOR })
     }

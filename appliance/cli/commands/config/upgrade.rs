@@ -16,8 +16,14 @@ use std::path::Path;
 /// member's configuration file.
 pub(super) fn announce(socket: &Path, file: &Path, mut answer: Answer) -> Outcome {
     let cluster = status(socket).ok().and_then(|it| it.cluster);
-    if cluster.is_none_or(|it| it.level >= level::SAFE_DEFAULTS) {
+    let Some(found) = cluster.map(|it| it.level).filter(|it| *it < level::SAFE_DEFAULTS) else {
         return Ok(answer);
+    };
+    if found < level::FLOOR {
+        let _infallible = write!(
+            answer.text,
+            "\nafter the upgrade: this release serves nothing at the cluster's feature level {found}; upgrade to 0.3.0 and finalize first, or stop all members and start them with this release"
+        );
     }
 
     let settings = fetch(socket, false).ok().map(|it| as_map(&it));

@@ -22,7 +22,7 @@ problems! {
         "upgrade all members to 0.3.0 first, or stop all members and start them with the new release";
     MigrationWaiting = migration_waiting(level):
         "this member cannot serve until the cluster's data is migrated from feature level {level}",
-        "start all members with this release and without `finalize = \"by hand\"`, or run `holdfast cluster finalize` on the leader; to keep the tunnels up, upgrade to 0.3.0 first instead";
+        "start all members with this release and without `finalize = \"by hand\"`, or run `holdfast cluster finalize` on the leader; to keep the tunnels up, run 0.3.0 and finalize that upgrade first";
     MemberRemoved = member_removed():
         "this member was removed from the cluster",
         "stop the daemon on this member";

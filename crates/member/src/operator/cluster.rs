@@ -103,6 +103,14 @@ impl Operations {
         now: Nanos,
         operator: u64,
     ) -> Result<(), Failure> {
+        // No member owns the cluster before the migration, so nothing forwards this request.
+        let other_leader = cx.replica.leader().filter(|id| *id != cx.config.id);
+        if let Some(leader) = other_leader.filter(|_| cx.replica.is_below_floor()) {
+            let message = format!("only the leader, member {leader}, can finalize this upgrade");
+            let next_action = format!("run the command on member {leader}");
+            return Err(Failure::of(FailureCode::NotApplicable, &message, &next_action));
+        }
+
         if let Some(level) = cx.replica.level_held_back() {
             if let Some(MemberId(id)) = cx.replica.member_on_trial() {
                 let message = format!(
@@ -117,9 +125,8 @@ impl Operations {
         }
         let level = cx.level();
         if cx.replica.level_ready().is_none() {
-            let message = "some members have not reported their feature level";
-            let next_action =
-                "start or remove the missing members first; `holdfast cluster status` lists them";
+            let message = "some members are missing, or their releases are too old";
+            let next_action = "start, upgrade or remove those members first; `holdfast cluster status` lists them";
             return Err(Failure::of(FailureCode::MembersNotReady, message, next_action));
         }
         let message = format!(

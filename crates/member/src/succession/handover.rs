@@ -174,8 +174,6 @@ impl Succession {
             Some(format!("it does not yet recognise member {from} as the leader"))
         } else if cx.ownership.claim().is_some() {
             Some("it is already becoming the owner".to_owned())
-        } else if cx.replica.is_below_floor() {
-            Some("its release does not serve at the cluster's feature level".to_owned())
         } else {
             (!fitness.is_able()).then(|| fitness.to_string())
         };

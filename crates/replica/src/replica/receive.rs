@@ -34,6 +34,7 @@ impl Replica {
             return Ok(());
         }
         self.check_origin(&envelope)?;
+        let was_refused = self.check_release(from).is_err();
         if let Some(mut info) = envelope.member_info.take() {
             self.handle_crash_reports(now, std::mem::take(&mut info.deaths));
             if self.peers.has_restarted(from, &info) {
@@ -43,7 +44,10 @@ impl Replica {
             self.peers.learn(from, info);
             self.announce_others();
         }
-        self.check_release(from)?;
+        if let Err(refusal) = self.check_release(from) {
+            // The caller logs each error, and this one would repeat with every heartbeat.
+            return if was_refused { Ok(()) } else { Err(refusal) };
+        }
         if self.must_ignore(now, &envelope.message) || self.defends_history(now, &envelope) {
             return Ok(());
         }

@@ -56,6 +56,7 @@ fn majority_does_not_migrate_past_an_older_member() {
 
     assert!([ONE, TWO].iter().all(|id| network.replica(*id).unwrap().is_held_below_floor()));
     assert_eq!(network.owner(), None);
+    assert_eq!(network.replica(leader(&network)).unwrap().level_held_back(), None);
 
     network.crash(THREE);
     start(&mut network, THREE, LEVEL);

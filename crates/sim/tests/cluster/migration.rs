@@ -1,7 +1,7 @@
 //! The migration of a state from before the replay marks, with a crash of the leader at each step.
 
 use super::*;
-use holdfast_api::ProblemCode;
+use holdfast_api::{FailureCode, ProblemCode};
 use holdfast_cluster::{Mutation, State, level};
 use holdfast_replica::{HardState, Recovered, SnapshotImage};
 use holdfast_sim::world::{Disk, Violation};
@@ -125,6 +125,13 @@ fn held_upgrade_serves_nothing_below_the_floor_and_says_why_until_it_is_finalize
     let leader = status(&mut world, MEMBERS[0]).cluster.leader.unwrap();
     let problems = status(&mut world, leader).problems;
     assert_eq!(problems[0].code, ProblemCode::MigrationWaiting.name());
+
+    let follower = MEMBERS.into_iter().find(|id| *id != leader).unwrap();
+    let members = status(&mut world, leader).cluster.members;
+    assert!(members.iter().all(|it| !it.is_successor));
+    let reply = ask(&mut world, follower, OperatorRequest::FINALIZE);
+    let OperatorReply::Refused(failure) = reply else { panic!("{reply:?}") };
+    assert_eq!(failure.known_code(), Some(FailureCode::NotApplicable));
 
     let reply = ask(&mut world, leader, OperatorRequest::FINALIZE);
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
