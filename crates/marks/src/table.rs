@@ -3,7 +3,7 @@
 use crate::Marks;
 use crate::increments::Increments;
 use crate::journal::{IN_FULL, Journal};
-use holdfast_cluster::{Mutation, limits::CHILD_SAS_MAX, mutated};
+use holdfast_cluster::{Mutation, limits::CHILD_SAS_MAX, mutated, small};
 use holdfast_ipsec::SaId;
 use std::collections::BTreeMap;
 
@@ -118,7 +118,7 @@ impl Table {
     /// Shortens the journal. No member is likely to need a delta from any earlier batch but `bases`.
     pub(crate) fn trim_journal(&mut self, bases: impl Iterator<Item = u64> + Clone) {
         let Some(journal) = &mut self.journal else { return };
-        let entries_max = JOURNAL_MIN + JOURNAL_PER_SLOT * self.slots.len();
+        let entries_max = small(JOURNAL_MIN, 0) + JOURNAL_PER_SLOT * self.slots.len();
         journal.trim(bases, self.slots.len(), entries_max);
     }
 

@@ -78,6 +78,9 @@
 //! three or more has said OK for three seconds, the peers must be served, also after one machine is
 //! switched off (invariant 8).
 //!
+//! One seed in four takes a further cluster through crashes, restored backups and a forced quorum, each
+//! in the middle of an IKE exchange. Its gateway may initiate, and its peers may ignore requests.
+//!
 //! One seed in six also kills the owner of a client that [refuses rekeys](refusers), which must be
 //! answered again within three seconds. One seed in eight plays its faults once more with sites that
 //! refuse rekeys, which must keep their SAs unless the cluster had to retire its keys.
@@ -124,6 +127,7 @@ mod act;
 mod bgp;
 mod campaign;
 mod configure;
+mod disasters;
 mod draw;
 mod drill;
 mod growth;

@@ -125,6 +125,9 @@ fn run_all(plan: &Plan, tell: bool) -> Outcome {
     if plan.has_lifecycle && outcome.failures.is_empty() {
         outcome.append(crate::lifecycle::run(plan, tell));
     }
+    if crate::disasters::is_drawn(plan.seed) && outcome.failures.is_empty() {
+        outcome.append(crate::disasters::run(plan, tell));
+    }
     if crate::nat::is_drawn(plan) && outcome.failures.is_empty() {
         outcome.append(crate::nat::run(plan, tell));
     }
@@ -376,7 +379,7 @@ impl<'a> Run<'a> {
     }
 }
 
-fn states_agree(world: &World) -> bool {
+pub(crate) fn states_agree(world: &World) -> bool {
     let running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
     let mut states = running.map(|(_, node)| node.member().state());
     let Some(first) = states.next() else { return true };
