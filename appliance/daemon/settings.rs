@@ -85,6 +85,15 @@ pub type Edits = Vec<(String, Option<SecretBytes>)>;
 /// A set of names of cluster-wide configuration settings.
 pub type Names = BTreeSet<String>;
 
+/// The dry run of a reload.
+#[derive(Debug, Clone, Copy)]
+pub struct FilePreview {
+    /// The ID of the operator's request.
+    pub id: u64,
+    /// Whether the reload would keep the peers connected whose credentials it withdraws.
+    pub keep_connected: bool,
+}
+
 /// A task for the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub enum Task {
@@ -95,8 +104,8 @@ pub enum Task {
     PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
-    /// Find the edits that a reload would apply, for the dry run with this request ID.
-    PreviewFile(u64),
+    /// Find the edits that a reload would apply, for a dry run.
+    PreviewFile(FilePreview),
     /// A notice that the cluster has applied the edits found in this version of the member's
     /// configuration file.
     FileApplied(Version),
@@ -124,8 +133,8 @@ pub enum TaskResult {
     File(Result<Findings, String>),
     /// The problems found in the active configuration, for `status`.
     Faults(Faults),
-    /// The edits that a reload would apply, for the dry run with this request ID.
-    FilePreview(u64, Result<Findings, String>),
+    /// The edits that a reload would apply, for a dry run.
+    FilePreview(FilePreview, Result<Findings, String>),
     /// The EAP-TLS connections and the certificates of the active configuration.
     Tls(Vec<Connection>, Vec<Arc<Credential>>),
 }
@@ -169,6 +178,14 @@ pub struct Version {
     held: Names,
 }
 
+impl Version {
+    /// Returns the file's settings, with the content of the key files that they name.
+    #[must_use]
+    pub const fn settings(&self) -> &SettingMap {
+        &self.settings
+    }
+}
+
 /// The controller's handle to the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub struct SettingsReader {
@@ -199,8 +216,7 @@ pub struct StartupState {
     pub started_settings: SettingMap,
     /// The active cluster-wide settings, or `None` while the replicated log has none.
     pub in_force: Option<SettingMap>,
-    /// The HMAC key for the digests of settings that are stored in the data directory, and for the
-    /// digests that earlier releases showed in place of secrets.
+    /// The HMAC key for the digests of settings that are stored in the data directory.
     pub seed: u64,
     /// The hash seeds for [`connection_digests`], which computes a digest of each IKE connection's
     /// settings.
@@ -241,7 +257,7 @@ impl SettingsReader {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let wake = Arc::new(wake);
-        let translator = SecretRedactor::start(startup.seed, wake.clone())?;
+        let translator = SecretRedactor::start(wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most three results per task.
         let (report, results) = mailbox();
@@ -288,7 +304,7 @@ impl SettingsReader {
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
             Task::Read(purpose, ..) => Some(TaskResult::Read(purpose, Err(why))),
-            Task::PreviewFile(id) => Some(TaskResult::FilePreview(id, Err(why))),
+            Task::PreviewFile(request) => Some(TaskResult::FilePreview(request, Err(why))),
             Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
             Task::FileApplied(_) => None,
@@ -352,7 +368,7 @@ struct FileWatcher {
 enum FileTask {
     Follow(SettingMap),
     FindEdits(Removals),
-    Preview(u64),
+    Preview(FilePreview),
     Applied(Version),
 }
 
@@ -406,8 +422,8 @@ impl Parser {
                     pass_on(FileTask::FindEdits(allowed));
                     continue;
                 }
-                Task::PreviewFile(id) => {
-                    pass_on(FileTask::Preview(id));
+                Task::PreviewFile(request) => {
+                    pass_on(FileTask::Preview(request));
                     continue;
                 }
                 Task::FileApplied(version) => {
@@ -533,11 +549,11 @@ impl FileWatcher {
                 FileTask::FindEdits(allowed) => {
                     send(TaskResult::File(self.follow_edits(&mut applied, &allowed)));
                 }
-                FileTask::Preview(id) => {
+                FileTask::Preview(request) => {
                     let findings = self.load().and_then(|file| {
                         find_file_edits(&self, &file, &mut applied, &Removals::All)
                     });
-                    send(TaskResult::FilePreview(id, findings));
+                    send(TaskResult::FilePreview(request, findings));
                 }
                 FileTask::Applied(Version { settings, held }) => {
                     note(applied.mark_applied(&settings, self.in_force.as_ref(), &held));
@@ -568,8 +584,8 @@ fn find_file_edits(
     applied: &mut AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
-    let (written, in_force) = (document.settings(), startup.in_force.as_ref());
-    let file = &in_force.map_or_else(|| written.clone(), |it| applied.in_stored_form(written, it));
+    let (file, in_force) = (document.settings(), startup.in_force.as_ref());
+    note(applied.complete(file, in_force));
     let (removals, held) =
         applied.removals(file, in_force).into_iter().partition(|name| match allowed {
             Removals::All => true,
@@ -583,12 +599,6 @@ fn find_file_edits(
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
-    // The review judges a password, and not its hash.
-    for (name, text) in &mut edits {
-        if text.as_ref() == file.get(&*name).map(Setting::text) {
-            *text = written.get(&*name).map(|it| it.text().clone());
-        }
-    }
     // New list entries are appended in the order of the edits.
     edits.sort_by_cached_key(|(name, _)| file.get(name).map(Setting::rank));
     let order_warning = in_force.and_then(|in_force| order_warning(file, in_force, &edits));

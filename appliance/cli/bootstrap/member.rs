@@ -5,7 +5,7 @@ use super::{Backup, Member, Plan, Service, Shared, is_interface_name, peer};
 use crate::config::edit::{Editor, Entry, Writer, number, texts};
 use crate::config::shared;
 use holdfast_dpdk_types::Device;
-use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{
     addresses, cluster, cluster_member, connection, dpdk, inside, log, member, outside, shard,
     shards, target, targets, tunnel,
@@ -71,11 +71,9 @@ fn write_member(file: &mut Writer, plan: &Plan, member: &Member) {
     if instance.is_none() {
         file.set(member::DATA_DIR, data).explain(stores);
     } else {
-        // Earlier releases left these paths to users' scripts, which replace the line that begins
-        // with `data_dir` by both options. The indentation keeps them from adding a second `socket`.
         file.comment("Another member on this machine has the default paths.");
-        file.set(member::DATA_DIR, data).indent().explain(stores);
-        file.set(member::SOCKET, format!("/run/{directory}/holdfast.sock")).indent();
+        file.set(member::DATA_DIR, data).explain(stores);
+        file.set(member::SOCKET, format!("/run/{directory}/holdfast.sock"));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The client that sends a request about an invitation to whichever member can answer it.
 
-use super::{BY_HAND, JoinError, RESPONSE_BYTES_MAX, Request, Response, receive, send};
+use super::{JoinError, RESPONSE_BYTES_MAX, Request, Response, receive, send};
 use crate::common::deadline::DeadlineStream;
 use crate::common::pki::{Pin, pinned};
 use crate::common::transport::Segments;
@@ -130,10 +130,6 @@ impl<'a> Client<'a> {
 /// Explains a TLS error that shows that `member` will never answer this client.
 fn mismatch(member: SocketAddr, error: &io::Error) -> Option<JoinError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-    if *error == pinned::EARLIER_RELEASE {
-        let message = format!("the member at {member} runs a release that has no invitations");
-        return Some(JoinError::new(message, format!("upgrade the cluster, or {BY_HAND}")));
-    }
     if let rustls::Error::InvalidCertificate(
         CertificateError::NotValidYetContext { .. } | CertificateError::ExpiredContext { .. },
     ) = error

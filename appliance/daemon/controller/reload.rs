@@ -15,10 +15,13 @@ use crate::common::plural::counted;
 use crate::config::shared::{needs_restart, shown_name};
 use crate::daemon::api::audit::CONFIG_CHANGE;
 use crate::daemon::api::refusal;
-use crate::daemon::settings::{Faults, Findings, Job, Names, Removals, Review, Task, Version};
+use crate::daemon::settings::{
+    Faults, FilePreview, Findings, Job, Names, Removals, Review, Task, Version,
+};
 use holdfast_api::{
     Consent, Done, Failure, FailureCode, FailureKind, Problem, ResponseKind, SettingsPlan,
 };
+use holdfast_cluster::SettingMap;
 use holdfast_member::{Discarded, OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 use holdfast_plan::Origin;
@@ -74,6 +77,7 @@ struct Waiter {
     deadline: Nanos,
     /// The hazards that the edits may have, or `None` from a client that does not show the plan.
     consent: Option<Consent>,
+    keep_connected: bool,
     /// Whether the member began to read its configuration file after this reload request arrived.
     is_served: bool,
 }
@@ -113,6 +117,10 @@ pub(super) struct FileEdits {
     pub(super) contested: Option<Problem>,
     /// The consent of the last reload. It also applies to retries, for which nobody may be waiting.
     consent: Option<Consent>,
+    /// Whether all operators of the last reload gave `--keep-connected`.
+    keep_connected: bool,
+    /// The file's settings as an unfinished reload has read them.
+    flagged_file: Option<SettingMap>,
 }
 
 impl FileEdits {
@@ -129,6 +137,18 @@ impl FileEdits {
         self.faults = shown.chain(others).collect();
     }
 
+    /// Returns `--keep-connected` and the consent for the settings that were just read from the file. A
+    /// retry reads the file again, and may find a later edit, for which the operator gave neither.
+    fn flags_for(&mut self, purpose: Purpose, file: &SettingMap) -> (bool, Option<Consent>) {
+        if purpose == Purpose::Reload {
+            self.flagged_file = Some(file.clone());
+        }
+        if self.flagged_file.as_ref() == Some(file) {
+            return (self.keep_connected, self.consent.clone());
+        }
+        (false, self.consent.clone().map(|it| Consent { accept: Vec::new(), ..it }))
+    }
+
     fn schedule_retry(&mut self) {
         self.retry_delay_ms =
             self.retry_delay_ms.saturating_mul(2).clamp(RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
@@ -137,13 +157,14 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's configuration file, for the operator's request with this ID and consent or,
-    /// if that is `None`, for SIGHUP.
-    pub(super) fn reload_file(&mut self, request: Option<(u64, Option<Consent>)>) {
+    /// Rereads the member's configuration file, for the operator's request with this ID, consent and
+    /// `--keep-connected` or, if that is `None`, for SIGHUP.
+    pub(super) fn reload_file(&mut self, request: Option<(u64, Option<Consent>, bool)>) {
         let deadline = clock::now().plus_ms(RELOAD_TIMEOUT_MS);
-        let waiter = request.map(|(request_id, consent)| Waiter {
+        let waiter = request.map(|(request_id, consent, keep_connected)| Waiter {
             request_id,
             consent,
+            keep_connected,
             deadline,
             is_served: false,
         });
@@ -196,6 +217,8 @@ impl Controller {
             edits.waiters.iter_mut().for_each(|waiter| waiter.is_served = true);
             edits.consent =
                 edits.waiters.iter().filter_map(|it| it.consent.clone()).reduce(in_common);
+            edits.keep_connected =
+                !edits.waiters.is_empty() && edits.waiters.iter().all(|it| it.keep_connected);
             Removals::All
         } else {
             Removals::Only(edits.reloaded.clone().unwrap_or_default())
@@ -233,8 +256,12 @@ impl Controller {
         Err("addresses.common is this machine's own address, as before the cluster grew; copy [addresses] from `holdfast config show`".to_owned())
     }
 
-    /// Asks for the plan of the file's edits, for the dry run with the request ID `id`.
-    pub(super) fn preview_file_edits(&mut self, id: u64, findings: Result<Findings, String>) {
+    /// Asks for the plan of the file's edits, for a dry run.
+    pub(super) fn preview_file_edits(
+        &mut self,
+        FilePreview { id, keep_connected }: FilePreview,
+        findings: Result<Findings, String>,
+    ) {
         let mut findings = match findings.and_then(|it| self.keep_floating(it)) {
             Ok(findings) => findings,
             Err(why) => {
@@ -247,8 +274,11 @@ impl Controller {
         let edits = RequestedSettings::Some(std::mem::take(&mut findings.edits));
         self.parts.storage.discard(Discarded::new("a file's settings", findings));
 
-        let request =
-            SettingsRequest { is_plan: true, ..SettingsRequest::new(edits, String::new()) };
+        let request = SettingsRequest {
+            is_plan: true,
+            spares_users: keep_connected,
+            ..SettingsRequest::new(edits, String::new())
+        };
         let settings = Arc::clone(self.parts.member.state().settings());
         let review = Review { request: Origin::Reload.into(), ..Review::default() };
         self.translate(id, Job::Prepare(request, Box::new(review), settings));
@@ -280,6 +310,7 @@ impl Controller {
             let unused = Discarded::new("a file's settings", (edits, version));
             return self.parts.storage.discard(unused);
         }
+        let (spares_users, consent) = self.file_edits.flags_for(purpose, version.settings());
         self.file_edits.stage = Stage::Submitted(version);
         log::info!(
             event = "configuration",
@@ -292,8 +323,10 @@ impl Controller {
         let caller = waiters.find_map(|waiter| server.caller_of_request(waiter.request_id));
         let record = AuditRecord::new(caller, CONFIG_CHANGE, serde_json::json!({ "note": note }));
         server.audit.begin(clock::now(), FILE_EDITS_REQUEST, record);
-        let request = SettingsRequest::new(RequestedSettings::Some(edits), note);
-        let consent = self.file_edits.consent.clone();
+        let request = SettingsRequest {
+            spares_users,
+            ..SettingsRequest::new(RequestedSettings::Some(edits), note)
+        };
         let review = Review {
             shows_plan: consent.is_some(),
             consent: consent.unwrap_or_default(),
@@ -368,6 +401,10 @@ impl Controller {
     /// Records the final result of applying the configuration file, and answers the operators who
     /// wait for it.
     fn finish_reload(&mut self, verdict: Result<Done, Problem>) {
+        if let Some(flagged) = self.file_edits.flagged_file.take() {
+            self.parts.storage.discard(Discarded::new("a file's settings", flagged));
+        }
+
         let file = &mut self.file_edits;
         (file.retry_at, file.retry_delay_ms, file.reloaded) = (None, 0, None);
         file.refusal = verdict.as_ref().err().cloned();
@@ -419,4 +456,29 @@ fn restart_needed(sections: &[String]) -> Option<Problem> {
 fn in_common(mut one: Consent, other: Consent) -> Consent {
     one.accept.retain(|code| other.accept.contains(code));
     one
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::Setting;
+
+    fn file(text: &str) -> SettingMap {
+        let mut all = SettingMap::new();
+        all.insert("connection.a".to_owned(), Setting::new(1, text.as_bytes().into()));
+        all
+    }
+
+    #[test]
+    fn flags_of_a_reload_apply_to_a_retry_only_if_the_file_is_unchanged() {
+        let consent =
+            Some(Consent { accept: vec!["access_widened".to_owned()], ..Consent::default() });
+        let given = (true, consent.clone());
+        let mut edits = FileEdits { keep_connected: true, consent, ..FileEdits::default() };
+        assert_eq!(edits.flags_for(Purpose::Reload, &file("psk = 'a'")), given);
+        assert_eq!(edits.flags_for(Purpose::Submit, &file("psk = 'a'")), given);
+
+        let none = (false, Some(Consent::default()));
+        assert_eq!(edits.flags_for(Purpose::Submit, &file("psk = 'b'")), none);
+    }
 }

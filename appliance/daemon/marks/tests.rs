@@ -3,7 +3,7 @@ use crate::common::pki::{self, Credentials};
 use crate::common::transport::{LaneFault, MarksLane, RedundantTransport, Refusal};
 use holdfast_cluster::Configuration;
 use holdfast_ipsec::SaId;
-use holdfast_marks::{Encoding, Marks, View};
+use holdfast_marks::{Marks, View};
 use std::io::Read;
 use std::net::TcpListener;
 
@@ -60,8 +60,6 @@ fn connected_pair() -> [Member; 2] {
         let registry = poll.registry().try_clone().unwrap();
         let mut transport =
             RedundantTransport::new(id, own[0], Some(own[1]), keys, registry, 0).unwrap();
-        transport.open_marks_lane(MarksLane::Main);
-        transport.open_marks_lane(MarksLane::Spare);
         transport.set_members(other.map(|it| [(3 - id, vec![it])].into()), [].into());
         let replicator = Replicator::new(MemberId(id), id, Vec::new());
         let thread = MarksThread::start(MarksPoll::new().unwrap(), replicator, Vec::new(), || {});
@@ -75,8 +73,6 @@ fn view() -> View {
     View {
         configuration: Configuration::of_voters([1, 2].map(MemberId)),
         registered: [1, 2].map(|id| (MemberId(id), id)).into(),
-        needs_horizons: false,
-        encoding: Encoding::Incremental,
     }
 }
 

@@ -4,12 +4,12 @@
 //! log entry for each batch. No event speeds that up, so a flood of refused logins cannot fill the log.
 
 use crate::census::Tally;
-use crate::context::Context;
+
 use crate::limits;
 use crate::member::Member;
 use holdfast_api::ConnectionState::{self, BgpDown, Disabled, Initiating, Partial, Up};
 use holdfast_cluster::limits::CONNECTION_FAILURE_BYTES_MAX;
-use holdfast_cluster::{Command, ConnectionRecord, Owner, level};
+use holdfast_cluster::{Command, ConnectionRecord, Owner};
 use holdfast_packet::Nanos;
 
 /// The progress of the owner's passes over the connections and their records.
@@ -25,8 +25,8 @@ pub(crate) struct ConnectionHistory {
 }
 
 impl ConnectionHistory {
-    pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
-        (cx.level() >= level::SERVERS).then_some(self.due)
+    pub(crate) const fn due(&self) -> Nanos {
+        self.due
     }
 }
 
@@ -34,8 +34,7 @@ impl Member {
     /// Brings the records of the next batch of connections up to date.
     pub(crate) fn record_connections(&mut self, now: Nanos) {
         let due = now.plus_ms(limits::CONNECTION_PASS_PAUSE_MS);
-        let is_ready =
-            self.knows_tunnels(now) && self.takes_logins() && !self.cx.level_may_rise(now);
+        let is_ready = self.knows_tunnels(now) && self.takes_logins();
         let ready = self.cx.ownership.owner().filter(|_| is_ready);
 
         // A new owner's initiator takes all subnets for missing until it has seen the loaded SAs.
@@ -136,8 +135,7 @@ impl Member {
         tally: &Tally,
         recorded: Option<&ConnectionRecord>,
     ) -> u64 {
-        let is_recording = self.cx.is_owner() && self.cx.level() >= level::SERVERS;
-        let noticed = if is_recording { self.ike.unix_s(now) } else { 0 };
+        let noticed = if self.cx.is_owner() { self.ike.unix_s(now) } else { 0 };
         let of_sas = tally.since_unix_s;
 
         let Some(recorded) = recorded else {
@@ -151,7 +149,7 @@ impl Member {
 
         // A tunnel can fail and return between two passes. Times from before this ownership do not
         // show that, because a member that restarts or catches up sees old changes late.
-        let owned_since = self.cx.ownership.since().filter(|_| is_recording);
+        let owned_since = self.cx.ownership.since().filter(|_| self.cx.is_owner());
         match owned_since.is_some_and(|it| self.unix_ms(it) / 1_000 < of_sas) {
             true => recorded.since_unix_s.max(of_sas),
             false => recorded.since_unix_s,

@@ -8,13 +8,15 @@
 //! Only the lists and the distribution [`points`] are replicated. The schedule and the last error
 //! belong to the owner, so a new owner starts by downloading every URL.
 
+mod backup;
 mod deltas;
 mod job;
 mod points;
 mod report;
 mod schedule;
 
-pub(crate) use deltas::check_level;
+pub use backup::SavedCrl;
+pub(crate) use backup::saved_part;
 pub use job::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError};
 
 use crate::context::Context;
@@ -22,11 +24,11 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::replacement::{NewConfig, Subscriber};
-use deltas::{Skipped, configured_url};
-use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
+use deltas::configured_url;
+use holdfast_cluster::{Command, CrlCommand, StoredCrl};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
-use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedLists};
+use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedList, ParsedLists};
 use points::{Points, has_room, is_point};
 use schedule::Schedule;
 use std::collections::BTreeMap;
@@ -66,10 +68,10 @@ pub(crate) struct CrlKeeper {
     /// distribution point, or the name of the delta CRL that the CRL from either announces.
     urls: BTreeMap<String, Schedule>,
     points: Points,
-    /// The configured URLs whose CRLs announce delta CRLs that are not downloaded.
-    skipped_deltas: BTreeMap<String, Skipped>,
-    /// Whether the cluster's feature level allows replicating delta CRLs.
-    allows_deltas: bool,
+    /// The distribution points from a backup that the log does not have yet.
+    restored: BTreeMap<String, ParsedList>,
+    /// The configured URLs whose CRLs announce a delta CRL without an HTTP or HTTPS URL.
+    skipped_deltas: std::collections::BTreeSet<String>,
     parsed: Arc<ParsedLists>,
     is_parsing: bool,
     is_owner: bool,
@@ -134,8 +136,11 @@ impl CrlKeeper {
     fn install(&mut self, cx: &mut Context) {
         self.plan_points();
         self.plan_deltas();
+        self.retire_restored(cx);
         let names = self.parsed.lists.keys();
-        let crls: Vec<_> = names.filter_map(|it| self.in_use(it).or(self.orphan(it))).collect();
+        let stored = names.filter_map(|it| self.in_use(it).or(self.orphan(it)));
+        let restored = self.restored.values().filter_map(|it| it.crl.as_ref());
+        let crls: Vec<_> = stored.chain(restored).collect();
         for old in self.stores.iter().filter_map(|store| store.use_downloads(&crls)) {
             cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
         }
@@ -169,12 +174,6 @@ impl CrlKeeper {
             self.is_parsing = true;
             let job = CrlJob::parse(Arc::clone(&self.parsed), cx.replica.state().crls().clone());
             cx.out.push(Output::RunCrlJob(job));
-        }
-        if !self.allows_deltas && cx.level() >= level::STRICT_ACCESS {
-            self.allows_deltas = true;
-            self.plan_deltas();
-            // A configured URL may have failed only because it serves a delta CRL.
-            self.retry(|it| it.failure.is_some());
         }
         self.has_caught_up = cx.is_owner() && !self.holds_logins(cx);
         if std::mem::replace(&mut self.is_owner, cx.is_owner()) != cx.is_owner() {
@@ -239,7 +238,7 @@ impl CrlKeeper {
     /// latest cluster-wide configuration. Otherwise it would remove CRLs that are still needed.
     fn may_change(&self, cx: &Context) -> bool {
         let revision = cx.replica.state().settings().generation();
-        cx.level() >= level::SERVICES && revision > 0 && revision == self.revision
+        revision > 0 && revision == self.revision
     }
 
     /// Removes a replicated CRL that is no longer needed, or sets aside a delta CRL that has lost its
@@ -321,10 +320,6 @@ impl CrlKeeper {
         outcome: Result<Download, DownloadFailure>,
     ) {
         let outcome = match outcome {
-            Ok(delta @ Download { is_delta: true, .. }) if !self.allows_deltas => {
-                cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", delta)));
-                Err(DownloadFailure::below_level())
-            }
             Ok(Download { result, changed: Some(list), .. }) => {
                 if has_room(cx.replica.state().crls(), &url, list.size()) {
                     self.transfer = Transfer::Storing { url, list, result: Some(result), next: 0 };

@@ -98,7 +98,6 @@
 //! #   succession: Default::default(),
 //! #   settings_generation: 0,
 //! #   file_settings: Default::default(),
-//! #   option_above: |_, _, _| None,
 //! };
 //! let seed = [7; 32]; // The daemon draws a new random seed at every start.
 //! let mut member = Member::new(config, Recovered::default(), seed, Nanos::ZERO)?;
@@ -130,6 +129,7 @@ mod error;
 mod event;
 mod exposure;
 #[rustfmt::skip]
+#[allow(missing_docs, reason = "generated code")]
 mod generated;
 mod ike;
 mod initiating;
@@ -160,13 +160,19 @@ pub mod testing;
 mod tests;
 mod workers;
 
+/// The messages in which 0.3.0 forwards a change of the configuration. Delete them with level 35.
+pub mod level_35 {
+    pub use crate::generated::message::Body;
+    pub use crate::generated::{Message, SettingsAnswer, SettingsPart, SettingsRequest};
+}
+
 pub use config::{
     Addresses, Backend, BgpConfig, BgpPeering, Check, CheckTiming, Connection, Delivery,
     HealthCheck, HttpCheck, InsideNeighbor, MemberConfig, MovedBy, NatConfig, Probes,
     ServiceConfig, ServicePolicy, SharedConfig, SourceNat, SuccessionPolicy, Takeback,
     TargetConfig, Traffic,
 };
-pub use crls::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError};
+pub use crls::{CrlJob, CrlJobKind, CrlJobResult, CrlRequest, FetchError, SavedCrl};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
@@ -193,7 +199,7 @@ pub use settings::history::{Options, differing, not_in_history, options, stateme
 pub use settings::judge::{Comparison, Judge};
 pub use settings::logins::user_logins;
 pub use settings::prepare::{Basis, Lookups, PreparedConfig};
-pub use settings::request::{RequestedSettings, SettingsRequest};
+pub use settings::request::{Order, RequestedSettings, SettingsRequest};
 pub use settings::withdrawals::{is_more_suspended, parse_expiry};
 pub use settings::{ReadingPurpose, SettingsReply};
 pub use shards::Shards;

@@ -126,7 +126,7 @@ impl Member {
         ike.set_clock(now, config.epoch_floor);
         let mut member = Self {
             ike,
-            exchanges: Exchanges::new(),
+            exchanges: Exchanges::default(),
             initiator: Initiator::new(now, &config, jitter_seed),
             disconnects: Disconnects::default(),
             sas: Sas::default(),
@@ -332,6 +332,18 @@ impl Member {
         ]
     }
 
+    /// Returns this member's ID.
+    #[must_use]
+    pub const fn id(&self) -> MemberId {
+        self.cx.config.id
+    }
+
+    /// Returns whether this member is a witness.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.cx.config.is_witness()
+    }
+
     /// Returns the replicated state as applied on this member.
     #[must_use]
     pub fn state(&self) -> &State {
@@ -355,12 +367,6 @@ impl Member {
     #[must_use]
     pub fn process_of(seed: &[u8; 32]) -> u64 {
         derive_number(seed, b"holdfast process").max(1)
-    }
-
-    /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
-    #[must_use]
-    pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.cx.replica.supports_crash_reports(member)
     }
 
     /// Sets whether this member's software upgrade may still be rolled back, which keeps the
@@ -423,7 +429,6 @@ impl Member {
         let Self {
             cx,
             networks,
-            exchanges,
             initiator,
             targets,
             tables,
@@ -445,9 +450,10 @@ impl Member {
             steering: _,
             operations: _,
             history: _,
+            exchanges: _,
         } = self;
-        let subscribers: [&mut dyn Subscriber; 9] =
-            [networks, exchanges, initiator, targets, tables, nat, sas, succession, crls];
+        let subscribers: [&mut dyn Subscriber; 8] =
+            [networks, initiator, targets, tables, nat, sas, succession, crls];
         subscribers.into_iter().for_each(|subscriber| notice(subscriber, cx));
     }
 

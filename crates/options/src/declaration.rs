@@ -1,12 +1,14 @@
 //! The properties that every section and option declares.
 
+use crate::Alias;
+
 /// A TOML table, or array of tables, in a configuration file.
 #[derive(Debug)]
 pub struct Section {
     /// The name in the manual, such as `ca` or `cluster.member`.
     pub name: &'static str,
-    /// The other accepted spellings.
-    pub aliases: &'static [Alias],
+    /// The other accepted spelling, from [`crate::ALIASES`].
+    pub alias: Option<&'static Alias>,
     /// Whether the section is an array of tables, such as `[[target]]`.
     pub is_list: bool,
     /// The machines to which the section applies.
@@ -33,16 +35,14 @@ pub enum Scope {
 pub struct Declaration {
     /// The name in the manual and in messages.
     pub name: &'static str,
-    /// The other accepted spellings of the name and of the values.
-    pub aliases: &'static [Alias],
+    /// The other accepted spellings of the name and of the values, from [`crate::ALIASES`].
+    pub alias: Option<&'static Alias>,
     /// The type of the value.
     pub kind: Kind,
     /// The restrictions on the value that `kind` does not state, for the reference page.
     pub values: &'static str,
     /// The meaning of an absent option.
     pub default: Preset,
-    /// The feature level from which every member understands the option.
-    pub level: Level,
     /// Whether the value is a secret or a path.
     pub content: Content,
     /// The effect on what peers may do.
@@ -53,17 +53,6 @@ pub struct Declaration {
     pub change: Change,
     /// The description in the reference page, in Markdown.
     pub description: &'static str,
-}
-
-/// Another accepted spelling. A section or an option can have one other name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Alias {
-    /// The original name. The replicated settings keep it, because earlier releases read them.
-    Formerly(&'static str),
-    /// A later name that is only accepted as input.
-    Also(&'static str),
-    /// The original spelling of a keyword, and its spelling in the manual.
-    FormerValue(&'static str, &'static str),
 }
 
 /// The type of an option's value. Ranges are inclusive.
@@ -118,31 +107,6 @@ pub enum Preset {
     Derived(&'static str),
     /// A derived default, and the TOML value that it has in the sample file of the parser's tests.
     Sampled(&'static str, &'static str),
-}
-
-/// The feature level of an option, as `holdfast_cluster::level` numbers them.
-#[derive(Debug, Clone, Copy)]
-pub enum Level {
-    /// The option is local, or as old as its section. A list's `name` has the level of the list.
-    Original,
-    /// The option was added at this level.
-    Since(u32),
-    /// The option was added at this level, and some of its values later.
-    Extended(u32, &'static [LaterValue]),
-    /// The option keeps a default that this level changes. It can be set as soon as every member
-    /// supports the level, so that the new default never takes effect.
-    Ahead(u32),
-}
-
-/// A kind of value that is newer than its option.
-#[derive(Debug, Clone, Copy)]
-pub struct LaterValue {
-    /// The feature level that added the value.
-    pub level: u32,
-    /// The description in the message with which an older cluster refuses the value.
-    pub what: &'static str,
-    /// The test for a string, or for one string of a list.
-    pub is_used: fn(&str) -> bool,
 }
 
 /// Whether a value is a secret or a path.
@@ -226,16 +190,11 @@ pub enum Change {
     Logout,
 }
 
-fn stored_name(name: &'static str, aliases: &[Alias]) -> &'static str {
-    let former = |it: &Alias| if let Alias::Formerly(it) = *it { Some(it) } else { None };
-    aliases.iter().find_map(former).unwrap_or(name)
-}
-
 impl Section {
     /// Returns the name in the replicated settings.
     #[must_use]
     pub fn stored_name(&self) -> &'static str {
-        stored_name(self.name, self.aliases)
+        self.alias.map_or(self.name, |it| it.stored)
     }
 
     /// Returns the name of the entry or option, if the replicated setting belongs to this section.
@@ -267,14 +226,13 @@ impl Declaration {
     /// Returns whether `name` is a spelling of the option's name.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
-        let is_it = |it: &Alias| matches!(it, Alias::Formerly(it) | Alias::Also(it) if *it == name);
-        self.name == name || self.aliases.iter().any(is_it)
+        self.name == name || self.alias.is_some_and(|it| it.has_name(name))
     }
 
     /// Returns the name in the replicated settings.
     #[must_use]
     pub fn stored_name(&self) -> &'static str {
-        stored_name(self.name, self.aliases)
+        self.alias.map_or(self.name, |it| it.stored)
     }
 
     /// Returns the lowest and the highest integer that the option accepts. A boolean is 0 or 1.
@@ -287,15 +245,6 @@ impl Declaration {
             Kind::Volume(least) => (least, i64::MAX as u64),
             Kind::Boolean => (0, 1),
             _ => (0, u64::MAX),
-        }
-    }
-
-    /// Returns the feature level that added the option.
-    #[must_use]
-    pub const fn since(&self) -> u32 {
-        match self.level {
-            Level::Original => 1,
-            Level::Since(level) | Level::Extended(level, _) | Level::Ahead(level) => level,
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::daemon::{self, Forwarding, connection, pool};
 use crate::reach::Reach;
 use crate::stored::{Statement, login_lines, parse};
-use crate::{Access, Alias, Change, Content, Scope, Value, agent};
+use crate::{ALIASES, Access, Change, Content, Scope, Value, agent};
 use std::collections::BTreeSet;
 
 #[test]
@@ -11,14 +11,23 @@ fn names_and_aliases_are_unique_in_their_section() {
     for section in daemon::SECTIONS.iter().chain(agent::SECTIONS) {
         let mut names = BTreeSet::new();
         for option in section.options {
-            let others = option.aliases.iter().filter_map(|it| match *it {
-                Alias::Formerly(name) | Alias::Also(name) => Some(name),
-                Alias::FormerValue(..) => None,
-            });
-            assert!(others.clone().count() <= 1, "{option}");
+            let others = option.alias.iter().flat_map(|it| [it.stored, it.new]);
+            let others = others.filter(|it| *it != option.name);
             assert!(others.chain([option.name]).all(|it| names.insert(it)), "{option}");
         }
     }
+}
+
+#[test]
+fn every_alias_but_that_of_a_digest_belongs_to_a_declaration() {
+    let mut declared = Vec::new();
+    for section in daemon::SECTIONS.iter().chain(agent::SECTIONS) {
+        declared.extend(section.alias);
+        declared.extend(section.options.iter().filter_map(|it| it.alias));
+    }
+
+    let others = ALIASES.iter().filter(|it| !declared.contains(it));
+    assert_eq!(Vec::from_iter(others.map(|it| it.documented)), ["previous_psk_digest"]);
 }
 
 #[test]
@@ -31,7 +40,6 @@ fn options_declare_only_the_effects_that_are_enforced_for_their_section() {
                 Access::Neutral | Access::Admission | Access::Destinations
             );
             assert!(!blocks || ["connection", "pool"].contains(&section.name), "{option}");
-            assert!(is_shared || option.since() == 1, "{option}");
             match option.content {
                 Content::Path => assert!(!is_shared, "{option} would be replicated"),
                 Content::FileOf(_) => assert!(is_shared && section.is_list, "{option}"),
@@ -104,11 +112,23 @@ fn forwarding_option_is_in_use_only_if_it_differs_from_its_default() {
 }
 
 #[test]
-fn new_user_option_that_keeps_logins_has_a_new_feature_level() {
-    // Members up to level 26 revoke the logins for every option but `groups`.
+fn user_options_that_keep_logins_are_those_of_the_previous_release() {
+    // The state machine revokes logins by this list, so a new entry needs a new log command.
     let keeping = daemon::user::SECTION.options.iter().filter(|it| it.change != Change::Logout);
-    let old: Vec<_> = keeping.filter(|it| it.since() <= 26).map(|it| it.name).collect();
-    assert_eq!(old, ["groups"]);
+    let names: BTreeSet<_> = keeping.map(|it| it.name).collect();
+    assert_eq!(names, BTreeSet::from(["disabled", "expires", "groups"]));
+}
+
+#[test]
+fn only_a_statement_that_sets_a_new_option_is_reported_as_new() {
+    let new = |name, text: &str| daemon::new_option_in(name, text.as_bytes()).map(|it| it.name);
+
+    assert_eq!(
+        new("tunnel.allow_nat_bypass", "allow_nat_bypass = false"),
+        Some("allow_nat_bypass")
+    );
+    assert_eq!(new("tunnel.fail_open", "fail_open = true"), None);
+    assert_eq!(new("connection.allow_nat_bypass", "name = 'allow_nat_bypass'"), None);
 }
 
 fn first(text: &str) -> Statement<'_> {

@@ -24,7 +24,7 @@ const SERIAL_LEN_MAX: usize = 32;
 const SUBJECT_LEN_MAX: usize = 2_048;
 
 /// The truncated SHA-256 of a SubjectPublicKeyInfo.
-pub(crate) type KeyHash = [u8; 16];
+pub type KeyHash = [u8; 16];
 
 /// Returns the first `N` bytes of the SHA-256 of `bytes`.
 pub(crate) fn short_hash<const N: usize>(bytes: &[u8]) -> [u8; N] {
@@ -132,17 +132,16 @@ impl CertificatePath {
         Self { links, subject: None, holder: None }
     }
 
+    /// Returns the keys of the CAs above the peer's certificate.
+    pub fn issuers(&self) -> impl Iterator<Item = &KeyHash> {
+        self.links.iter().map(|link| &link.issuer)
+    }
+
     /// Returns the names in the peer's certificate and the expiry of the certificate path, or
     /// `None` if the path was stored in format version 1, which lacks them.
     #[must_use]
     pub const fn holder(&self) -> Option<&Holder> {
         self.holder.as_ref()
-    }
-
-    /// Removes the peer's names and the expiry (the [`Holder`]) from this certificate path, so that
-    /// the path is serialized in format version 1, which older releases can read.
-    pub fn forget_holder(&mut self) {
-        self.holder = None;
     }
 
     /// Records that an EAP-TLS user is known by this certificate subject. Returns `None` if the

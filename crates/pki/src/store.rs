@@ -291,6 +291,16 @@ impl CaStore {
                     .any(|crl| crl.hint.agrees_with(&link.hint))
     }
 
+    /// Returns the current CRLs, without those of the keys for which `is_ignored` holds.
+    pub(crate) fn crls_except(
+        &self,
+        is_ignored: impl Fn(&KeyHash) -> bool,
+    ) -> impl Iterator<Item = &Arc<Crl>> {
+        let signed = self.bound.iter().chain(&self.of_points);
+        let wanted = signed.filter(move |(key, _)| !is_ignored(key));
+        wanted.flat_map(|(_, crls)| crls).chain(&self.current_unbound)
+    }
+
     /// Returns whether a configured CA has this key.
     pub(crate) fn has_key(&self, key: &KeyHash) -> bool {
         self.bound.contains_key(key)
@@ -344,12 +354,6 @@ impl CaStore {
 
     fn bound_of(&self, entry: usize) -> impl Iterator<Item = &Vec<Arc<Crl>>> {
         self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash))
-    }
-
-    /// Returns whether any `[[ca]]` section has a delta CRL in its configuration.
-    #[must_use]
-    pub fn has_configured_delta(&self) -> bool {
-        self.entries.iter().flat_map(|it| &it.crls).any(|crl| crl.is_delta())
     }
 
     /// Returns the issuer of a CRL of a `[[ca]]` section that announces delta CRLs, none of which is

@@ -178,6 +178,31 @@ impl Trust {
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
 
+    /// Returns whether any path to a trusted CA may pass through a revoked certificate. Only the CRLs
+    /// of other root CAs are known to concern none.
+    #[must_use]
+    pub fn has_revocations(&self) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.has_revocations();
+        }
+
+        let is_other_root = |key: &KeyHash| {
+            let mut roots = self.store.cas.iter().filter(|ca| ca.link.is_none());
+            !self.keys.contains(key) && roots.any(|ca| ca.certificate.key_hash == *key)
+        };
+        self.cas().any(|ca| ca.is_revoked)
+            || self.store.crls_except(is_other_root).any(|crl| !crl.revoked.is_empty())
+    }
+
+    /// Returns whether a CRL lists any certificate of a previously verified path.
+    #[must_use]
+    pub fn revokes(&self, path: &CertificatePath) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.revokes(path);
+        }
+        path.links.iter().any(|link| self.store.lists(link))
+    }
+
     /// Returns, for each trusted CA, the path that a certificate from that CA would have. The paths
     /// are not verified, and only serve to preview a configuration.
     pub fn sample_paths(&self) -> impl Iterator<Item = CertificatePath> {
@@ -473,6 +498,13 @@ pub fn to_pem(der: &[u8]) -> String {
     let mut pem = String::new();
     crate::formats::write_pem(&mut pem, "CERTIFICATE", "", der);
     pem
+}
+
+/// Returns the keys of the certificates in a PEM text, as [`CertificatePath::issuers`] names them. A
+/// malformed text has none.
+#[must_use]
+pub fn keys_of_certificates(pem: &[u8]) -> Vec<KeyHash> {
+    read_certificates(pem).unwrap_or_default().iter().map(|it| it.key_hash).collect()
 }
 
 /// Returns whether the bytes look like DER rather than text: they start with a SEQUENCE tag.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! All numbers are little-endian. The Raft message has four extension fields, which raft-rs does
-//! not know and older releases ignore. `proto/replication.proto` describes them.
+//! not know. `proto/replication.proto` describes them.
 //!
 //! The content of a snapshot comes last, so that it can be sent without being copied into the
 //! message ([`MessageBytes`]). The transport is mutual TLS, so the sender is authenticated, but its
@@ -17,6 +17,7 @@ use crate::generated::MemberInfo;
 use crate::origin::Origin;
 use crate::output::Lane;
 use bytes::Bytes;
+use holdfast_cluster::level::FLOOR;
 use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity, limits};
 use holdfast_packet::Nanos;
 use prost::Message as _;
@@ -30,7 +31,7 @@ const VERSION: u8 = 1;
 const HEADER_LEN: usize = 44;
 const FLAG_ECHO: u8 = 1;
 /// A flag in a Raft vote response, set if the log has recorded the voter's current run of the
-/// daemon. Runs of releases that do not know this flag are never recorded.
+/// daemon.
 const FLAG_REGISTERED: u8 = 2;
 
 /// The protobuf extension field of a Raft message for the sender's `MemberInfo`.
@@ -116,6 +117,17 @@ pub enum MessageError {
          created a new one; stop the members whose data you do not want, and replace them"
     )]
     OtherCluster(MemberId),
+    /// The sender's release cannot work together with this one.
+    #[error(
+        "member {member} supports only feature level {level}, and this release needs level {FLOOR}; \
+         upgrade all members to 0.3.0 first, or stop all members and start them with the new release"
+    )]
+    TooOld {
+        /// The sender.
+        member: MemberId,
+        /// The feature level that the sender advertises.
+        level: u32,
+    },
     /// The Raft message has a type that members do not exchange.
     #[error("the replication message is of a type that members do not exchange")]
     Kind,
@@ -157,7 +169,7 @@ pub(crate) struct Envelope {
     pub(crate) registered: bool,
     /// The time for which a follower promises not to vote for another leader, in nanoseconds.
     pub(crate) promise_ns: u64,
-    /// The random number that identifies the sender's process, or 0 for older releases.
+    /// The random number that identifies the sender's process.
     pub(crate) process: u64,
     /// The last Raft term in which the sender does not vote, because it may have forgotten an
     /// earlier vote. It is 0 if there is no such term.
@@ -355,7 +367,7 @@ mod tests {
             assert_eq!(tail, content);
             let bytes = bytes.into_vec();
             assert!(Envelope::decode(bytes.clone()).unwrap() == envelope, "{length} bytes");
-            // Compare with the plain encoding that older releases wrote.
+            // Compare with the plain encoding of raft-rs.
             let plain = envelope.message.write_to_bytes().unwrap();
             assert_eq!(Message::parse_from_bytes(&plain).unwrap(), envelope.message);
             assert_eq!(bytes.len() - HEADER_LEN, plain.len() + usize::from(length == 0) * 2);
@@ -363,20 +375,20 @@ mod tests {
     }
 
     #[test]
-    fn member_info_is_a_protobuf_field_that_earlier_releases_skip() {
+    fn member_info_is_an_optional_protobuf_field_beside_the_raft_message() {
         let bytes = sample().encode().unwrap().into_vec();
         let (_, body) = bytes.split_first_chunk::<HEADER_LEN>().unwrap();
         let mut message = Message::parse_from_bytes(body).unwrap();
         assert!(message.unknown_fields.get(MEMBER_INFO_FIELD).is_some());
         message.unknown_fields = UnknownFields::new();
         assert_eq!(message, sample().message);
-        // A message without a note, as older releases send it, is accepted.
+        // A message without these fields is accepted.
         let bytes = Envelope { member_info: None, process: 0, forgotten_until: 0, ..sample() }
             .encode()
             .unwrap()
             .into_vec();
-        let earlier = Envelope::decode(bytes).unwrap();
-        assert_eq!((earlier.member_info, earlier.process, earlier.forgotten_until), (None, 0, 0));
+        let plain = Envelope::decode(bytes).unwrap();
+        assert_eq!((plain.member_info, plain.process, plain.forgotten_until), (None, 0, 0));
     }
 
     #[test]

@@ -78,11 +78,14 @@
 //! three or more has said OK for three seconds, the peers must be served, also after one machine is
 //! switched off (invariant 8).
 //!
+//! One seed in four takes a further cluster through crashes, restored backups and a forced quorum, each
+//! in the middle of an IKE exchange. Its gateway may initiate, and its peers may ignore requests.
+//!
 //! One seed in six also kills the owner of a client that [refuses rekeys](refusers), which must be
 //! answered again within three seconds. One seed in eight plays its faults once more with sites that
 //! refuse rekeys, which must keep their SAs unless the cluster had to retire its keys.
 //!
-//! Three plans in ten start below the feature level of replay marks, and most of them raise the level
+//! Three plans in ten start at the feature level of the previous release, and most of them raise the level
 //! during the faults. One plan in four sets or changes `replay_sync`. In every second plan, the
 //! replication of marks stalls or is cut while Raft still works.
 //!
@@ -104,8 +107,7 @@
 //! `holdfast-sim --seeds N` prints the percentiles of each part.
 //!
 //! The wait comes from the traffic pattern: peers send one request every 2 to 16 ms, and the first one
-//! that reaches the successor is answered. An exempt SA needs a rekey first, and so does a site's SA
-//! below the feature level of marks.
+//! that reaches the successor is answered. An exempt SA needs a rekey first.
 //!
 //! # Guarantees and assumptions
 //!
@@ -125,6 +127,7 @@ mod act;
 mod bgp;
 mod campaign;
 mod configure;
+mod disasters;
 mod draw;
 mod drill;
 mod growth;

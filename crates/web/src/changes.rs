@@ -8,7 +8,6 @@ use crate::schema::{MESSAGES, named};
 use holdfast_api::{
     ChangeSettings, Consent, Done, FailureCode, RequestKind, ResponseKind, SettingsPlan,
 };
-use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -86,17 +85,8 @@ pub(crate) fn send(caller: &Caller, input: &Input, change: ChangeSettings) -> Re
             let plan = *done.plan.take().unwrap_or_default();
             Ok(ChangeResult::applied(done, plan))
         }
-        ResponseKind::SettingsPlan(plan) if dry_run && plan.is_judged => {
+        ResponseKind::SettingsPlan(plan) if dry_run => {
             Ok(ChangeResult { dry_run, done: None, plan, undo: None })
-        }
-        ResponseKind::SettingsPlan(_) => {
-            let message = "nothing has changed: a member's release cannot find hazards";
-            let error = Error::new(
-                FailureCode::ReleaseMismatch,
-                message,
-                "upgrade and restart every member",
-            );
-            Err(error.with_status(StatusCode::CONFLICT))
         }
         _ => Err(Error::unexpected_response()),
     }

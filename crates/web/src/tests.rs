@@ -34,7 +34,7 @@ impl<F: FnMut(Request) -> Response + Send> Daemon for Scripted<F> {
         Ok(match inner.kind.unwrap() {
             _ if wrapped.token != "good" => failure(FailureCode::Unauthenticated),
             Request::TokenCheck(_) => done(),
-            request if request.token_role().is_none() => failure(FailureCode::PermissionDenied),
+            request if request.route().role.is_none() => failure(FailureCode::PermissionDenied),
             request => self.0.lock().unwrap()(request),
         })
     }
@@ -394,21 +394,6 @@ fn change_and_dry_run_share_one_described_type_with_the_released_fields() {
             "{name}"
         );
     }
-}
-
-#[test]
-fn daemon_that_cannot_find_hazards_is_never_given_a_change() {
-    let put = |query| {
-        let older = daemon(move |request| match request {
-            Request::ChangeSettings(change) => {
-                assert!(change.plan);
-                Response::SettingsPlan(api::SettingsPlan::default())
-            }
-            _ => stored(&[]),
-        });
-        send(older, &format!("PUT /v1/config/users/a?{query}"), "", "{}").0
-    };
-    assert_eq!(["", "dry_run"].map(put), [409; 2]);
 }
 
 #[test]

@@ -87,8 +87,14 @@ fn connections() -> ConnectionList {
 
 fn single_machine() -> Status {
     let (now_unix_ms, role) = (crate::common::clock::unix_ms(), Role::Owner.into());
-    let members =
-        vec![MemberInfo { member: 1, role, this: true, fitness: "fit".into(), ..<_>::default() }];
+    let members = vec![MemberInfo {
+        member: 1,
+        role,
+        this: true,
+        fitness: "fit".into(),
+        healthy: Some(true),
+        ..<_>::default()
+    }];
     let owner = Some(Ownership { member: 1, since_unix_ms: now_unix_ms, ..<_>::default() });
     let cluster = Some(ClusterStatus {
         member: 1,
@@ -117,6 +123,7 @@ fn respond(request: RequestKind) -> ResponseKind {
         }
         RequestKind::WithToken(it) => respond(it.inner().filter(RequestKind::only_reads).unwrap()),
         RequestKind::Status(_) => ResponseKind::Status(Box::new(single_machine())),
+        RequestKind::Events(_) => ResponseKind::Events(Default::default()),
         RequestKind::SaList(page) => {
             let after = page.after_ike_spi.unwrap_or(0);
             let last = SESSIONS.min(after + SA_LIST_MAX as u64);

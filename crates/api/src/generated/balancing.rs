@@ -98,13 +98,11 @@ pub struct Target {
     #[prost(uint64, optional, tag = "120")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline_s: ::core::option::Option<u64>,
-    /// The number of the backend server's flows that have not ended, as far as this node knows them;
-    /// absent from older releases.
+    /// The number of the backend server's flows that have not ended, as far as this node knows them.
     #[prost(uint64, optional, tag = "121")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows: ::core::option::Option<u64>,
-    /// Whether the backend server has no open flows besides those in `open_flows`; absent from older
-    /// releases.
+    /// Whether the backend server has no open flows besides those in `open_flows`.
     #[prost(bool, optional, tag = "122")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_flows_complete: ::core::option::Option<bool>,
@@ -131,8 +129,7 @@ pub struct FlowList {
     #[prost(message, optional, tag = "4")]
     #[serde(skip)]
     pub next: ::core::option::Option<FlowListRequest>,
-    /// The total number of flows. Set only on the last page, and never by members running older
-    /// releases.
+    /// The total number of flows. Set only on the last page.
     #[prost(uint64, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flows_total: ::core::option::Option<u64>,
@@ -227,7 +224,7 @@ pub struct BalancedService {
     /// The number of healthy targets that the service needs, if it is configured.
     #[prost(uint32, optional, tag = "10")]
     pub min_healthy: ::core::option::Option<u32>,
-    /// The service's state: "ok", "degraded" or "down"; empty from older releases.
+    /// The service's state: "ok", "degraded" or "down".
     #[prost(string, tag = "11")]
     pub state: ::prost::alloc::string::String,
 }

@@ -282,7 +282,7 @@ pub(crate) mod response {
     }
 }
 /// The origin of the data in a `Response`. These fields follow those of the response in the same frame,
-/// so `Response` must never use their tags. Earlier releases send none of them.
+/// so `Response` must never use their tags.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Provenance {
@@ -323,6 +323,9 @@ pub struct ForwardedRequest {
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrlListRequest {
+    /// Asks this member for `CrlList.part` with this index, from 0, instead of the owner's list.
+    #[prost(uint32, optional, tag = "1")]
+    pub part: ::core::option::Option<u32>,
 }
 /// The certificate revocation lists (CRLs) that the owner downloads.
 #[derive(Eq)]
@@ -332,6 +335,27 @@ pub struct CrlList {
     /// The CRLs, with the result of each one's last download.
     #[prost(message, repeated, tag = "1")]
     pub crls: ::prost::alloc::vec::Vec<Crl>,
+    /// The requested part; absent after the last one.
+    #[prost(message, optional, tag = "2")]
+    pub part: ::core::option::Option<CrlPart>,
+}
+/// A part of what the cluster stores for the CRL distribution points, for a backup.
+#[derive(Eq)]
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CrlPart {
+    /// The name under which the point is stored. Its parts follow each other.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The next bytes of the point's CA certificates and CRL.
+    #[prost(bytes = "vec", tag = "2")]
+    pub bytes: ::prost::alloc::vec::Vec<u8>,
+    /// The time of the download, in seconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub unix_s: u64,
+    /// A number that differs between two parts if the stored CRLs have changed in between.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
 }
 /// A command to drain a target (backend server), so that it gets no new flows, or to return it to
 /// service.
@@ -388,9 +412,7 @@ pub struct NewMember {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CancelMemberChange {
 }
-/// A command to drain a target and move its remaining flows to other targets at a deadline. This is
-/// a separate request so that a member running an older release rejects it instead of ignoring the
-/// deadline.
+/// A command to drain a target and move its remaining flows to other targets at a deadline.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TargetDrain {
     /// The backend server's name.
@@ -426,7 +448,7 @@ pub struct Failure {
     /// The suggested fix for the failed request; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: ::prost::alloc::string::String,
-    /// The stable code from docs/codes.md; empty from an earlier release.
+    /// The stable code from docs/codes.md.
     #[prost(string, tag = "4")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub code: ::prost::alloc::string::String,
@@ -455,7 +477,7 @@ pub struct Done {
     /// A one-line description of the result of an operator's command.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// The plan that a configuration change has carried out; absent from an earlier release.
+    /// The plan that a configuration change has carried out.
     #[prost(message, optional, boxed, tag = "3")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: ::core::option::Option<::prost::alloc::boxed::Box<SettingsPlan>>,

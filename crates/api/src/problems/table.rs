@@ -17,6 +17,12 @@ problems! {
     WaitingToJoin = waiting_to_join():
         "this member is waiting to join and has not heard from the cluster yet",
         "run `holdfast cluster add` or `holdfast cluster replace` on an existing member, and check the members' addresses";
+    MemberTooOld = member_too_old(member, level) about member:
+        "member {member} is refused, because its release supports only feature level {level}",
+        "upgrade all members to 0.3.0 first, or stop all members and start them with the new release";
+    MigrationWaiting = migration_waiting(level):
+        "this member cannot serve until the cluster's data is migrated from feature level {level}",
+        "start all members with this release and without `finalize = \"by hand\"`, or run `holdfast cluster finalize` on the leader; to keep the tunnels up, run 0.3.0 and finalize that upgrade first";
     MemberRemoved = member_removed():
         "this member was removed from the cluster",
         "stop the daemon on this member";
@@ -50,7 +56,7 @@ problems! {
         "{sections} changed, but this member uses the previous values until it is restarted",
         "restart the standbys one by one, then run `holdfast switchover` and restart the previous owner";
     PossibleReplays = possible_replays(sas):
-        "packets of {sas} are dropped as possible replays after the failover (policy \"strict\")",
+        "packets of {sas} are dropped as possible replays after the failover, because the peer refuses a rekey",
         "no action is needed; traffic resumes when the peer's sequence numbers pass those that the previous owner may have accepted";
     TargetUnacknowledged = target_unacknowledged(target, flows) about target:
         "target {target} ({flows}) has not acknowledged the owner: its agent has not answered the announcement of the current owner",
@@ -240,9 +246,6 @@ problems! {
     CrlPointsExceeded = crl_points_exceeded(ca, limit) about ca:
         "the certificates of CA {ca} name more than {limit} CRL distribution points, so some revoked certificates can log in",
         "set crl_url in the [[ca]] section to the URLs of the CA's complete CRLs, or give each issuing CA a section of its own";
-    ConnectionsNeedLevel = connections_need_level(connections, names, needed, level):
-        "the peers of {connections} ({names}) are refused until the cluster is at feature level {needed}; it is at level {level}",
-        "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files";
     ChildSaMissing = child_sa_missing(connection, lack) about connection:
         "connection {connection} has {lack}",
         "see `holdfast connection list`; check that the peer is reachable, and compare its subnets and proposals with the connection's";

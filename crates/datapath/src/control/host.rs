@@ -19,8 +19,6 @@ pub struct HostTable {
     pub machines: Vec<IpAddr>,
     /// The ports on which members listen for each other and for agents.
     pub cluster_ports: Vec<u16>,
-    /// Whether a member may run a release that knows a peer's connection to those ports only by its TTL.
-    pub has_earlier_members: bool,
     /// The IPv6 address at which peers reach this member's machine.
     pub own_v6: Option<Ipv6Addr>,
     /// The networks of all connections.
@@ -57,6 +55,8 @@ pub struct ConnectionNetworks {
     pub local: Vec<(usize, AddressRange)>,
     /// The connections whose remote networks only filter the routes that BGP learns.
     pub learning: BTreeSet<usize>,
+    /// The connections that have source NAT.
+    pub translated: BTreeSet<usize>,
     /// The ranges that pools lease.
     pub pools: Vec<AddressRange>,
 }
@@ -225,6 +225,12 @@ impl Tables {
             (_, IpAddr::V6(to)) => Ok(own.filter(|_| host.own_v6 == Some(to))),
             _ => Ok(own.filter(|own| *own == destination)),
         }
+    }
+
+    /// Returns whether the machine's kernel forwards peers' packets to `address`.
+    pub(crate) fn is_behind_kernel(&self, address: Ipv4Addr) -> bool {
+        let routes = self.host.as_ref().and_then(|it| it.routes.as_ref());
+        routes.and_then(|it| self.machine_route(it, address.into())) == Some(NextHop::Kernel)
     }
 
     /// Returns the machine's route to an address, if the route is narrower than the inside network

@@ -79,14 +79,6 @@ impl Ike {
         self.sas.by_spi.get(&spi).is_some_and(|sa| sa.rekeying_ike())
     }
 
-    /// Returns whether the peer that has created the Child SA `child` in the IKE SA `ike` may be a
-    /// remote access client. Such a peer keeps a Child SA whose rekey it refuses.
-    #[must_use]
-    pub fn may_be_client(&self, ike: IkeSpi, child: Spi) -> bool {
-        let sa = self.sas.of_child(child).or_else(|| self.sas.by_spi.get(&ike).map(Box::as_ref));
-        sa.is_none_or(|sa| sa.is_client(&self.settings))
-    }
-
     /// Returns the counters of IKE events, such as established SAs, rekeys and refused messages.
     #[must_use]
     pub const fn counters(&self) -> &IkeCounters {
@@ -243,13 +235,11 @@ impl Ike {
 
     /// Checks whether the active configuration still allows an IKE SA. This does not check whether
     /// a local user was removed or a pre-shared key replaced, because the replicated log decides
-    /// whether such a peer stays connected (`--keep-connected`).
-    ///
-    /// The traffic selectors of an SA that was established below cluster feature level 15 are
-    /// checked only if `has_new_selectors` is set.
+    /// whether such a peer stays connected (`--keep-connected`). `kept` has the withdrawn CAs and PPKs
+    /// for which the log says so in the SA's connection.
     #[must_use]
-    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
+    pub fn review(&self, spi: IkeSpi, kept: &[crate::CredentialId]) -> Verdict {
         let sa = self.sas.by_spi.get(&spi);
-        sa.map_or(Verdict::Stays, |sa| self.settings.rules().judge(sa, has_new_selectors))
+        sa.map_or(Verdict::Stays, |sa| self.settings.rules().keeping(kept).judge(sa))
     }
 }

@@ -14,7 +14,7 @@ use crate::addressing::pool::AddressPool;
 use crate::codec::{Proposal, Transform, TransformType};
 use crate::exchanges::retransmit::RetransmitSchedule;
 use crate::failover::counter_sync::SyncSupport;
-use crate::policy::access::{Admission, Groups, LoginRules, Ppk};
+use crate::policy::access::{Admission, Groups, Ppk};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
@@ -37,10 +37,6 @@ pub struct Connection {
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every
     /// identity.
     pub remote_identity: Option<Identity>,
-    /// The peer identity that `remote_id` denotes in releases without wildcards (below feature
-    /// level 15), if that differs from `remote_identity`. Until the cluster reaches that level, the
-    /// connection admits exactly this identity.
-    pub previous_remote_id: Option<Identity>,
     /// The method by which the gateway authenticates itself to this connection's peers.
     pub local_auth: LocalAuth,
     /// The method by which this connection's peers must authenticate.
@@ -159,8 +155,8 @@ pub enum TakeoverPolicy {
     /// After a failover, ask the peer to skip the ESP sequence numbers that the failed node may
     /// have accepted (RFC 6311). Falls back to rekeying if the peer does not support that.
     Sync,
-    /// After a failover, drop ESP until the peer's sequence numbers have passed those that the
-    /// failed node may have accepted.
+    /// Leave the rekey to the peer. That is done only for a peer that refuses ours, so a connection
+    /// with this policy is treated as with [`Self::Renew`].
     Strict,
     /// After a failover, initiate new IKE SAs to the recorded peers, and abandon the old SAs.
     Reestablish,
@@ -364,8 +360,8 @@ impl Connection {
 
     /// Returns whether a peer with this identity may use the connection, provided that it
     /// authenticates.
-    pub(crate) fn admits(&self, identity: &Identity, rules: LoginRules) -> bool {
-        self.remote_id(rules).is_none_or(|wanted| wanted.matches(identity))
+    pub(crate) fn admits(&self, identity: &Identity) -> bool {
+        self.remote_identity.as_ref().is_none_or(|wanted| wanted.matches(identity))
     }
 
     /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's
@@ -410,7 +406,6 @@ impl Connection {
             disabled: false,
             local_identity: None,
             remote_identity: None,
-            previous_remote_id: None,
             default_domain: None,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,

@@ -5,16 +5,14 @@ use std::net::Ipv4Addr;
 use holdfast_eap::radius::SessionFilter;
 use holdfast_ipsec::TrafficSelector;
 
-use super::access::{KINDS, connection_of, gateway, log_in, log_in_at, peer_for, verdict};
+use super::access::{KINDS, connection_of, gateway, log_in, peer_for, verdict};
+use super::early_records::{without_evidence, without_groups};
 use super::logins::{Directory, Scene, bob, device};
 use super::user_groups::{dana, finished, for_groups, refusal};
 use super::{CLIENT, client, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, OTHER_CA, trust};
 use crate::testing::{ClientConfig, Pair};
-use crate::{
-    IkeConfig, Overlap, OverlapKind, RecordFormat, Refusal, RemoteAuth, Verdict,
-    overlaps_of_restricted,
-};
+use crate::{IkeConfig, Overlap, Refusal, RemoteAuth, Verdict, alternatives_of_restricted};
 
 const NEXT_DOOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 77);
@@ -113,20 +111,16 @@ fn restricting_a_connection_does_not_give_it_the_peers_of_one_with_narrower_cas(
         let mut pair = log_in(config.clone(), peer_for("certificate").0);
         assert_eq!(connection_of(&pair).unwrap(), "certificate");
         assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
-        let overlap = Overlap { restricted: 1, other: 0, kind: OverlapKind::NarrowerCas };
-        assert_eq!(overlaps_of_restricted(&config.connections), [overlap]);
     }
 }
 
 #[test]
 fn config_check_knows_that_radius_users_get_an_eap_connection_at_another_vip() {
-    for (radius, kind) in
-        [("radius", OverlapKind::Alternative), ("radius bob", OverlapKind::MoreGeneral)]
-    {
+    let overlap = Overlap { restricted: 1, other: 0 };
+    for (radius, expected) in [("radius", &[overlap][..]), ("radius bob", &[])] {
         let mut config = gateway(&["eap", radius]);
         config.connections[1].common = Some(ELSEWHERE.into());
-        let overlap = Overlap { restricted: 1, other: 0, kind };
-        assert_eq!(overlaps_of_restricted(&config.connections), [overlap]);
+        assert_eq!(alternatives_of_restricted(&config.connections), expected);
     }
 }
 
@@ -139,10 +133,10 @@ fn narrowing_the_sources_ends_a_session_instead_of_moving_it_to_an_alternative()
 
 #[test]
 fn adding_allowed_sources_ends_the_sessions_of_peers_elsewhere() {
-    for format in [RecordFormat::Accounts, RecordFormat::Logins, RecordFormat::Newest] {
+    for recorded in [without_evidence, without_groups, std::convert::identity] {
         for (network, wanted) in [(CLIENT, Verdict::Stays), (ELSEWHERE, Verdict::Ends)] {
-            let mut pair = log_in_at(format, gateway(&["psk"]), client());
-            assert_eq!(verdict(&mut pair, &restricted(&["psk"], network)), wanted, "{format:?}");
+            let mut pair = recorded(log_in(gateway(&["psk"]), client()));
+            assert_eq!(verdict(&mut pair, &restricted(&["psk"], network)), wanted);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The slow work on CRLs, which the I/O shell runs outside the time-critical thread.
 
-use super::deltas::{Skipped, configured_url};
+use super::deltas::configured_url;
 use super::points::{POINTS_BYTES_MAX, is_point};
 use holdfast_cluster::limits::{CRL_BYTES_MAX, CRLS_BYTES_MAX};
 use holdfast_cluster::{CrlOrigin, Crls, StoredCrl};
@@ -87,7 +87,6 @@ pub(super) enum Outcome {
 pub(super) struct Download {
     /// The CRL's expiry time, or the fault of a CRL that is applied nevertheless.
     pub(super) result: Result<Option<u64>, DownloadFailure>,
-    pub(super) is_delta: bool,
     /// The downloaded CRL, or `None` if it is the same as the CRL already in use.
     pub(super) changed: Option<Arc<StoredCrl>>,
 }
@@ -121,11 +120,6 @@ impl DownloadFailure {
             &reason,
             "remove a URL from crl_url, set crl_url = [] for a CA that needs no CRL, or have the CAs issue smaller CRLs",
         )
-    }
-
-    pub(super) fn below_level() -> Self {
-        let remedy = "finish the upgrade of all members; see `holdfast cluster status`";
-        Self::new(Skipped::Level.reason(), remedy)
     }
 
     pub(super) fn not_stored() -> Self {
@@ -292,7 +286,7 @@ impl DownloadPlan {
             let bytes = with_point.as_deref().unwrap_or(new.der());
             Arc::new(StoredCrl::new(bytes, CrlOrigin { signer: new.signer(), unix_s }))
         });
-        Ok(Download { result, is_delta, changed })
+        Ok(Download { result, changed })
     }
 }
 

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::succession::Succession;
 use holdfast_api::Problem;
-use holdfast_cluster::{MemberId, level};
+use holdfast_cluster::MemberId;
 use holdfast_datapath::FurtherCommon;
 use holdfast_ike::LocalAddresses;
 use holdfast_packet::{Nanos, Side};
@@ -156,7 +156,6 @@ impl Context {
             common: traffic.addresses.common,
             own: traffic.own_endpoint(),
             separate: traffic.configured_commons().iter().map(|it| it.address).collect(),
-            redirects_children: self.level() >= level::NAT,
             // Azure's load balancer passes only TCP and UDP.
             forces_udp: traffic.addresses.moved_by == MovedBy::Probe,
         })

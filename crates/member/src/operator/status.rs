@@ -5,7 +5,6 @@
 use crate::config::SuccessionPolicy;
 use crate::context::Context;
 use crate::event::FAILING_OPEN;
-use crate::ike::compat::LevelNeeds;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::certificates::certificate_problems;
@@ -310,9 +309,8 @@ impl Member {
 
     /// Returns what `holdfast status` reports without counting it against the cluster's health.
     fn notices(&self, now: Nanos) -> Vec<Problem> {
-        let needs = level_needs(&self.cx).into_iter().flat_map(|it| it.notices(self.cx.level()));
-        needs
-            .chain(self.crls.notices(&self.cx, self.ike.unix_s(now)))
+        self.crls
+            .notices(&self.cx, self.ike.unix_s(now))
             .chain(self.initiator.notices(&self.cx))
             .chain(self.tunnel_notices(now))
             .chain(self.targets.silence_notices(&self.cx.config))
@@ -334,6 +332,12 @@ impl Member {
     fn problems(&self, now: Nanos) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |problem| problems.push(problem);
+        for (member, level) in self.cx.replica.too_old_members() {
+            add(Problem::member_too_old(member, level));
+        }
+        if self.cx.replica.is_held_below_floor() {
+            add(Problem::migration_waiting(self.cx.level()));
+        }
         lease_problems(&self.cx, &self.succession, now, &mut add);
         for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {
             add(Problem::port_down(side.name()));
@@ -483,18 +487,9 @@ fn voting_status(cx: &Context, id: MemberId) -> VotingStatus {
     }
 }
 
-/// Returns the feature levels that the connections need, once the cluster has chosen its own level.
-/// A new cluster does that before its first owner.
-fn level_needs(cx: &Context) -> Option<&LevelNeeds> {
-    cx.replica.state().owner().and(cx.config.lookups()).map(|it| &it.level_needs)
-}
-
 fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(Problem)) {
     if let Some(problem) = keeper.problem() {
         add(Problem::config_unusable(problem));
-    }
-    for problem in level_needs(cx).into_iter().flat_map(|it| it.problems(cx.level())) {
-        add(problem);
     }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)

@@ -122,7 +122,6 @@ pub(super) fn opening(tasks: &mut impl Tasks) {
 
 /// Declares the tasks that react to applied log entries, or propose new ones.
 pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
-    tasks.watch(Always, never, Member::advance_horizons);
     exemptions(tasks);
     tasks.watch(Always, |m| m.marks.due(), Member::advance_marks);
     tasks.watch(Always, |m| m.networks.address_probes_due(), Member::probe_addresses);
@@ -148,6 +147,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
     tasks.walk(Walk::Disconnects, Always, |m| m.disconnects.due(), Member::advance_disconnects);
     sessions(tasks);
     tasks.watch(Always, never, |m, now| {
+        m.tables.follow_level(m.cx.level());
         m.run_ike();
         m.exchanges.log_peer_reports(&mut m.ike, &mut m.cx.out, now);
         m.conclude_renewals(now);
@@ -173,7 +173,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         |m, now| m.tables.nat.review_some(&mut m.cx, &m.tables.slots, now),
     );
     tasks.watch(Always, |m| m.nat.due(&m.cx), Member::advance_nat);
-    tasks.walk(Walk::Connections, Granting, |m| m.history.due(&m.cx), Member::record_connections);
+    tasks.walk(Walk::Connections, Granting, |m| Some(m.history.due()), Member::record_connections);
     tasks.watch(Always, never, Member::wake_bgp);
     tasks.walk(Walk::Bgp, SpeaksBgp, Member::bgp_due, Member::advance_bgp);
     tasks.watch(Always, never, Member::release_datagrams);
@@ -185,7 +185,7 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
     tasks.watch(
         Always,
         |m| m.networks.queries_due(),
-        |m, now| m.networks.query_neighbours(&mut m.cx, &mut m.tables, &m.succession, now),
+        |m, now| m.networks.query_neighbours(&mut m.cx, &mut m.tables, now),
     );
     tasks.watch(Always, never, |m, now| {
         m.targets.doubt_keys(&m.cx, now, |address| m.networks.is_target_up(address));
@@ -219,7 +219,7 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
 }
 
 fn settings(tasks: &mut impl Tasks) {
-    tasks.watch(Always, |m| m.settings.forwarded_due(), Member::advance_forwarded);
+    tasks.watch(Always, never, Member::discard_settings);
     tasks.watch(Unlocked, never, Member::exchange_settings);
     tasks.walk(Walk::Plans, Unlocked, |m| m.settings.plans_due(), Member::advance_plans);
     tasks.timer(Unlocked, |m| m.settings.check_due(), Member::continue_check);

@@ -1,16 +1,16 @@
 //! Applies the shared configuration to a running member, and closes the SAs that it forbids.
 
-use super::Keeper;
 use super::adaptation::Adaptations;
 use super::prepare::PreparedConfig;
 use super::rules::{Rules, Withdrawn, is_withdrawn_key, is_withdrawn_user, takes_passwords};
+use super::{Keeper, kept};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
 use crate::replacement::NewConfig;
 use crate::scheduler::Walk;
-use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
+use holdfast_cluster::{IkeSpi, Mutation, State, StateChange, mutated};
 use holdfast_ike::{Ike, Terms, Verdict, has_replaced_key, identity_of, user_of};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -54,16 +54,11 @@ impl Sweep {
         self.due
     }
 
-    fn begin(&mut self, mut withdrawn: Withdrawn) {
+    fn begin(&mut self, withdrawn: Withdrawn) {
         // A running pass is finished first. If every change restarted the pass, a stream of changes
         // would keep it from ever reaching the last SAs.
         let after = self.pass.take().and_then(|pass| pass.after);
         self.pass = Some(Pass { after, is_outdated: after.is_some(), searched_early: None });
-        // Only the names of the smaller set are inserted.
-        if withdrawn.selectors.len() > self.withdrawn.selectors.len() {
-            swap(&mut withdrawn.selectors, &mut self.withdrawn.selectors);
-        }
-        self.withdrawn.selectors.extend(withdrawn.selectors);
         self.withdrawn.users.extend(withdrawn.users);
     }
 
@@ -97,7 +92,7 @@ impl Sweep {
                 return;
             }
             pass.searched_early = Some(spi);
-            if rules.verdict(spi, record, &mut cx.budget, |_| Verdict::Stays) == Verdict::Ends {
+            if rules.verdict(spi, record, &mut cx.budget, || Verdict::Stays) == Verdict::Ends {
                 self.to_close.insert(spi);
             }
         }
@@ -128,8 +123,8 @@ impl Sweep {
             ike.follow_dpd_interval(now, ike_spi);
             ike.follow_user_expiry(now, ike_spi);
             // A standby has no SAs to judge, so it only finds withdrawn users.
-            let judge = |has_new_selectors| match is_owner {
-                true => ike.review(ike_spi, has_new_selectors),
+            let judge = || match is_owner {
+                true => review(ike, state, spi),
                 false => Verdict::Stays,
             };
             let found = rules.verdict(spi, record, budget, judge);
@@ -159,9 +154,7 @@ impl Sweep {
             return;
         }
         withdrawn.users.clear();
-        // A standby keeps the changed selectors for the pass that it begins when it takes over.
         if is_owner {
-            withdrawn.selectors.clear();
             adaptations.forget_revisions(&mut cx.out, now, 0);
         }
         self.pass = None;
@@ -203,29 +196,13 @@ impl Keeper {
         self.sweep.pass.is_some() && self.sweep.adaptations.has_only_recent_revisions(now)
     }
 
-    /// Returns the names of the settings that configuration revisions up to `generation` changed
-    /// without keeping users connected, at cluster feature levels below [`level::SAFE_OPERATIONS`],
-    /// where the Raft log records no revoked logins. Only revisions that this member saw before
-    /// they took effect count, because users may have logged in again since the others.
-    fn untracked_changes(&mut self, cx: &Context, generation: u64) -> BTreeSet<String> {
-        let later = self.watched.split_off(&generation.saturating_add(1));
-        let watched = std::mem::replace(&mut self.watched, later);
-        let revisions = cx.replica.state().settings().revisions();
-        let untracked = revisions.filter(|it| {
-            watched.contains(&it.generation)
-                && !it.metadata.is_tracked
-                && !it.metadata.keep_connected
-        });
-        untracked.flat_map(|it| it.undo.keys()).cloned().collect()
-    }
-
     /// Returns whether this member saw the first revision replace the members' files, in a change
     /// that does not keep users connected. The log does not know the users in the files, so it
     /// records no revoked logins for that change.
     fn replaces_files(&self, cx: &Context) -> bool {
         let mut revisions = cx.replica.state().settings().revisions();
         self.used == 0
-            && self.watched.contains(&1)
+            && self.saw_first_proposal
             && revisions.any(|it| it.generation == 1 && !it.metadata.keep_connected)
     }
 
@@ -233,9 +210,6 @@ impl Keeper {
     /// in. An IKE SA that a rekey made inherits the revision of its predecessor, which the same
     /// exchange records.
     pub(crate) fn note_logins(&self, cx: &Context, changes: &mut [StateChange]) {
-        if cx.level() < level::SAFE_OPERATIONS {
-            return;
-        }
         let records = cx.replica.state();
         let known = changes.iter().filter_map(|change| {
             let StateChange::PutIkeSa { spi, .. } = change else { return None };
@@ -276,8 +250,7 @@ impl Keeper {
             || connection.is_some_and(|it| is_withdrawn_key(state, (spi, record), it, &none))
         {
             self.sweep.to_close.insert(spi);
-        } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
-        {
+        } else if self.used > 0 && review(ike, state, spi) != Verdict::Stays {
             self.sweep.suspects.insert(spi);
         } else if self.used > 0 {
             self.sweep.adaptations.check(ike, spi);
@@ -298,17 +271,14 @@ impl Member {
         prepared: &mut PreparedConfig,
     ) {
         let replaces_files = self.settings.replaces_files(&self.cx);
-        let untracked = self.settings.untracked_changes(&self.cx, generation);
         let PreparedConfig { shared, parts: Some(parts), .. } = prepared else { return };
         let Some(traffic) = &mut self.cx.config.traffic else { return };
         // The log records the withdrawal of all other users.
-        let users = untracked.iter().filter_map(|name| name.strip_prefix("user."));
         let users = match replaces_files {
             true => std::mem::take(&mut parts.withdrawn.users),
-            false => users.filter_map(|name| parts.withdrawn.users.take(name)).collect(),
+            false => BTreeSet::new(),
         };
-        let selectors = std::mem::take(&mut parts.withdrawn.selectors);
-        let withdrawn = Withdrawn { selectors, users, keys: BTreeSet::new() };
+        let withdrawn = Withdrawn { users, keys: BTreeSet::new() };
         self.ike.swap_connections(&mut parts.connections);
         self.ike.set_credentials(shared.credentials.clone());
         self.ike.swap_users(&mut parts.users);
@@ -344,7 +314,6 @@ impl Member {
         self.settings.sweep.begin(withdrawn);
         let new = NewConfig {
             revision: generation,
-            level: parts.level,
             digests: &parts.digests,
             cas: &shared.cas,
             previous_services: &shared.services,
@@ -398,12 +367,11 @@ impl Member {
         let budget = &mut self.cx.budget;
         while is_owner
             && !budget.is_spent()
-            && let Some(IkeSpi(spi)) = self.settings.sweep.suspects.pop_first()
+            && let Some(spi) = self.settings.sweep.suspects.pop_first()
         {
             budget.spend(limits::CLOSING_STEPS);
-            let spi = holdfast_ike::IkeSpi(spi);
-            let found = self.ike.review(spi, false);
-            enforce(&mut self.ike, now, spi, found);
+            let found = review(&self.ike, self.cx.replica.state(), spi);
+            enforce(&mut self.ike, now, holdfast_ike::IkeSpi(spi.0), found);
         }
         let (sweep, mut visited) = (&mut self.settings.sweep, Vec::new());
         sweep.continue_pass(&mut self.cx, &mut self.ike, now, &mut visited);
@@ -412,6 +380,13 @@ impl Member {
             sweep.adaptations.advance(&mut self.ike, now, &mut self.cx.budget);
         }
     }
+}
+
+/// Checks an IKE SA against the configuration, and against the credentials that its connection keeps.
+fn review(ike: &Ike, state: &State, spi: IkeSpi) -> Verdict {
+    let all = state.settings().kept_credentials();
+    let kept = state.ike_sa(spi).map(|record| kept::of(all, &record.connection));
+    ike.review(holdfast_ike::IkeSpi(spi.0), kept.unwrap_or_default())
 }
 
 /// Closes the SAs that the configuration was found to forbid. Every revocation of access passes

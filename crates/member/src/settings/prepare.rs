@@ -10,19 +10,17 @@
 //! digests and comparisons with the configuration in use. A table that the member derives from its
 //! connections is a field of [`Lookups`].
 
-use super::ReadingPurpose;
 use super::adaptation::{PreviousTerms, previous_terms};
 use super::effects::Effects;
 use super::hashes::with_hashed_password;
 use super::judge::{Comparison, Judge};
-use super::keys;
 use super::logins::logins_of;
 use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
+use super::{ReadingPurpose, kept, keys};
 use crate::Connection;
 use crate::config::{Addresses, MemberConfig, SharedConfig};
 use crate::context::Context;
-use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
 use crate::nat::sites::Sites;
 use crate::networks::balancing::services::service_map;
 use crate::networks::measurements::Plan;
@@ -62,8 +60,6 @@ pub struct Lookups {
     pub(crate) sites: Sites,
     /// The pools that the owner watches, and the paths that it tests.
     pub(crate) measurements: Plan,
-    /// The feature levels that the connections need.
-    pub(crate) level_needs: LevelNeeds,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
     /// The distinct sets of trusted CAs, each with the name of the first connection that uses it.
@@ -105,7 +101,6 @@ impl Lookups {
             pins: Pins::of(connections),
             sites: Sites::of(connections),
             measurements: Plan::of(connections),
-            level_needs: LevelNeeds::of(connections),
         }
     }
 
@@ -176,6 +171,8 @@ pub struct Basis {
     pub(super) stored: Arc<Settings>,
     /// The settings after a previewed change.
     pub(super) previewed: SettingMap,
+    /// Whether a previewed change keeps the peers connected whose credentials it withdraws.
+    pub(super) keeps_connected: bool,
     /// The Unix time of a preview.
     pub(super) unix_s: u64,
     shard: Option<u8>,
@@ -213,15 +210,14 @@ pub(super) struct Preview {
     pub(super) lookups: [Arc<Lookups>; 2],
     pub(super) effects: Effects,
     pub(super) withdrawn: Withdrawn,
+    /// The CAs and PPKs whose sessions stay after the change, by connection.
+    pub(super) kept: SettingMap,
 }
 
 /// The data derived from a new configuration's connections and users, which replaces a member's
 /// current data when the configuration is applied.
 #[derive(Debug)]
 pub(super) struct Parts {
-    /// The cluster feature level whose features the IKE connections in `connections` are restricted
-    /// to.
-    pub(super) level: u32,
     pub(super) connections: PreparedConnections,
     pub(super) users: PreparedUsers,
     pub(super) lookups: Arc<Lookups>,
@@ -242,6 +238,7 @@ impl Basis {
             inside_networks: traffic.inside_networks.clone(),
             stored: Arc::default(),
             previewed: SettingMap::new(),
+            keeps_connected: false,
             unix_s: 0,
             level: cx.level(),
             shard: cx.config.shard(),
@@ -277,7 +274,12 @@ impl Basis {
         let effects = Effects::between(Arc::clone(&lookups[0]), Arc::clone(&lookups[1]), &texts);
 
         let named = named_settings(&texts);
-        if self.level >= level::SAFE_DEFAULTS {
+        let is_recorded = self.level >= level::SAFE_DEFAULTS;
+        let kept =
+            kept::preview(&self.stored, &self.previewed, self.keeps_connected && is_recorded);
+        if self.keeps_connected {
+            withdrawn.users.clear();
+        } else if is_recorded {
             let connections = named.iter().filter_map(|it| keys::withdrawn(it, texts.each_ref()));
             withdrawn.keys = connections.map(str::to_owned).collect();
         }
@@ -290,7 +292,7 @@ impl Basis {
         let logins = logins_of(&policies[1], listed, &commons);
 
         let forecast = Forecast::new(policies, users, commons);
-        Preview { forecast, named, judge: None, logins, lookups, effects, withdrawn }
+        Preview { forecast, named, judge: None, logins, lookups, effects, withdrawn, kept }
     }
 
     /// Gives a configuration that was prepared for a preview the judge that `judge` creates. A plan
@@ -327,7 +329,7 @@ impl Basis {
     /// Returns the rules for logins in use and in `shared`, which loses its connections and users.
     fn policies(&self, shared: &mut SharedConfig) -> [AccessPolicy; 2] {
         let policy = |connections, users: Arc<_>, groups| {
-            AccessPolicy::new(connections, users, login_rules(self.level))
+            AccessPolicy::new(connections, users)
                 .with_groups(Arc::clone(groups))
                 .in_shard(self.shard)
                 .at_time(self.unix_s)
@@ -356,8 +358,9 @@ impl Basis {
         let mut lookups = self.lookups(shared, users);
         lookups.tables.compare_with(&self.in_use.tables);
         Parts {
-            level: self.level,
-            connections: PreparedConnections::new(restrict_to_level(connections, self.level)),
+            connections: PreparedConnections::new(
+                connections.iter().map(|it| it.ike.clone()).collect(),
+            ),
             users: PreparedUsers::new(users.clone()),
             previous_terms: previous_terms(&self.in_use, &lookups),
             lookups: Arc::new(lookups),

@@ -4,19 +4,16 @@
 //! These messages are neither agreed on nor stored: each describes the moment at which it was sent,
 //! and old ones are ignored. They share the transport with the replica's messages, mostly in the
 //! heartbeat lane, and are recognized by a first byte that is not a valid version of the replica's
-//! envelope. A release that does not know them rejects them as an unknown version and continues.
+//! envelope.
 //!
 //! ```text
 //!    0      1 ...
 //!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
-//!                              | ask placements | placements | settings order | settings answer
-//!                              | settings part | leaving | disconnect | disconnect answer
+//!                              | ask placements | placements | leaving | disconnect
+//!                              | disconnect answer
 //!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused
 //!                              | silence }
 //! ```
-//!
-//! The message types after `answer` are sent only to members whose status messages carry a
-//! timestamp, which shows that their release knows those types.
 
 use crate::generated::message::Body;
 use crate::generated::{self as wire, NatAck, NatMappings};
@@ -25,9 +22,8 @@ use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
 use crate::succession::health::report::HealthReport;
 use crate::targets::placement::{ListRequest, Part};
-use holdfast_api::{Done, Failure};
+use holdfast_api::Failure;
 use holdfast_cluster::{Incarnation, MemberId, Revoked};
-use holdfast_crypto::SecretBytes;
 use holdfast_datapath::PortMacs;
 use holdfast_eap::radius::SessionFilter;
 use holdfast_packet::{MacAddr, Nanos, Side};
@@ -41,8 +37,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// with an envelope version instead, which counts up from 1.
 const FIRST_BYTE: u8 = b'H';
 
-/// The maximum size of a non-Raft message between members, which fits a configuration request as
-/// large as a Raft log entry.
+/// The maximum size of a non-Raft message between members: a Raft log entry with room for
+/// a header.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
 
 /// The maximum length in bytes of a refusal reason in a message between members, which is shown to
@@ -54,8 +50,7 @@ const REASON_BYTES_MAX: usize = 256;
 pub(crate) enum MemberMessage {
     /// The sender's status, sent to all members periodically and on every change.
     Status(StatusMessage, StatusExtension),
-    /// The sender stops on purpose. This is sent only to members whose status messages include a
-    /// health report.
+    /// The sender stops on purpose.
     Leaving,
     /// An operator's revocation, forwarded to the leader.
     Revoke { operator: u64, revocation: Revoked },
@@ -93,7 +88,7 @@ pub(crate) enum MemberMessage {
         /// The name and digest of each connection or target in the sender's configuration list.
         entries: Entries,
     },
-    /// A RADIUS server's Disconnect-Request, forwarded to the owner from feature level 17.
+    /// A RADIUS server's Disconnect-Request, forwarded to the owner.
     Disconnect {
         /// The sender's number for the forwarded RADIUS Disconnect-Request.
         ticket: u64,
@@ -123,31 +118,6 @@ pub(crate) enum MemberMessage {
     NatMappings(NatMappings),
     /// A standby's confirmation that it has applied a batch of NAT mappings.
     NatAck(NatAck),
-    /// An operator's configuration request, forwarded to the owner.
-    SettingsOrder {
-        /// The number that the sending member gave to the forwarded configuration request.
-        number: u64,
-        /// The configuration request, encoded as a log command. Contains secret keys.
-        order: SecretBytes,
-    },
-    /// One part of a configuration request that is too large for one message. As a separate type,
-    /// it makes an older release ignore the whole request instead of applying part of it.
-    SettingsPart {
-        /// The number that the sending member gave to the forwarded configuration request.
-        number: u64,
-        /// The index of this part of a large configuration request, from 0.
-        place: u32,
-        /// Some of the configuration edits, encoded as a log command that says whether it is the
-        /// last part. Contains secret keys.
-        part: SecretBytes,
-    },
-    /// The owner's answer to an operator's configuration request that another member forwarded.
-    SettingsAnswer {
-        /// The number of the forwarded configuration request that this message answers.
-        number: u64,
-        /// The resulting revision, or the reason why the request was refused.
-        outcome: Result<Done, Failure>,
-    },
 }
 
 /// One entry of the owner's neighbour cache.
@@ -161,18 +131,15 @@ pub(crate) struct Neighbour {
     pub(crate) mac: Option<MacAddr>,
 }
 
-/// The extended fields of a status message, which earlier releases neither send nor read.
+/// The part of a status message that is not kept as a whole, but goes to several components.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StatusExtension {
     /// The status message's creation time, on the sender's clock.
-    pub(crate) sent: Option<Nanos>,
+    pub(crate) sent: Nanos,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,
-    /// For the outside and the inside network, whether the member that sent this status message
-    /// receives nothing on that network. Only earlier releases act on this.
-    pub(crate) deaf: [bool; 2],
-    /// The results of the sender's health probes; `None` from a release that sends none.
-    pub(crate) health: Option<Box<HealthReport>>,
+    /// The results of the sender's health probes.
+    pub(crate) health: Box<HealthReport>,
     /// The ID of the sender's list of flow-to-target assignments; 0 for none.
     pub(crate) placements: u64,
     /// The sender's report on whether it can use the proposed configuration.
@@ -188,7 +155,7 @@ pub(crate) struct StatusMessage {
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
     pub(crate) port_macs: PortMacs,
-    /// The sender's own addresses on the inside network, which earlier releases do not report.
+    /// The sender's own addresses on the inside network.
     pub(crate) inside: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     /// The sender's health.
     pub(crate) fitness: Fitness,
@@ -293,9 +260,6 @@ impl MemberMessage {
     pub(crate) const fn lane(&self) -> Lane {
         match self {
             Self::Disconnect { .. } | Self::DisconnectAnswer { .. } => Lane::Append,
-            Self::SettingsOrder { .. }
-            | Self::SettingsPart { .. }
-            | Self::SettingsAnswer { .. } => Lane::Append,
             Self::NatMappings(_) | Self::NatAck(_) => Lane::Append,
             Self::AskOpenFlows(_) | Self::OpenFlows(_) => Lane::Append,
             Self::Revoke { .. } | Self::RevokeRefused { .. } => Lane::Append,
@@ -363,27 +327,6 @@ impl MemberMessage {
             }
             Self::AskPlacements(request) => Body::AskPlacements(request.to_wire()),
             Self::Placements(part) => Body::Placements(part.to_wire()),
-            Self::SettingsOrder { number, order } => Body::SettingsRequest(wire::SettingsRequest {
-                number: *number,
-                command: order.as_bytes().to_vec(),
-            }),
-            Self::SettingsPart { number, place, part } => Body::SettingsPart(wire::SettingsPart {
-                number: *number,
-                index: *place,
-                part: part.as_bytes().to_vec(),
-            }),
-            Self::SettingsAnswer { number, outcome } => {
-                let failure = outcome.as_ref().err();
-                Body::SettingsAnswer(wire::SettingsAnswer {
-                    number: *number,
-                    operation: outcome.as_ref().map_or(0, |done| done.operation),
-                    text: outcome
-                        .as_ref()
-                        .map_or_else(|it| it.message.clone(), |it| it.text.clone()),
-                    next_action: failure.map(|it| it.next_action.clone()),
-                    failure: failure.map(Failure::encode_to_vec),
-                })
-            }
         };
         let mut bytes = vec![FIRST_BYTE];
         bytes.extend(wire::Message { body: Some(body) }.encode_to_vec());
@@ -399,7 +342,7 @@ impl MemberMessage {
         }
         Some(match wire::Message::decode(body).ok()?.body? {
             Body::Status(wire) => {
-                Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
+                Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire)?)
             }
             Body::NatMappings(batch) => Self::NatMappings(batch),
             Body::NatAck(ack) => Self::NatAck(ack),
@@ -438,20 +381,9 @@ impl MemberMessage {
             }
             Body::AskPlacements(wire) => Self::AskPlacements(ListRequest::from_wire(&wire)),
             Body::Placements(wire) => Self::Placements(Part::from_wire(&wire)?),
-            Body::SettingsRequest(wire) => {
-                Self::SettingsOrder { number: wire.number, order: SecretBytes::new(wire.command) }
-            }
-            Body::SettingsPart(wire::SettingsPart { number, index: place, part }) => {
-                Self::SettingsPart { number, place, part: SecretBytes::new(part) }
-            }
-            Body::SettingsAnswer(wire) => {
-                let wire::SettingsAnswer { number, operation, text, next_action, failure } = wire;
-                let outcome = match (failure, next_action) {
-                    (Some(failure), _) => Err(Failure::decode(&*failure).ok()?),
-                    (None, Some(fix)) => Err(Failure::of_released_owner(&text, &fix)),
-                    (None, None) => Ok(Done { operation, text, plan: None }),
-                };
-                Self::SettingsAnswer { number, outcome }
+            // The shell gives these to `holdfast-control`.
+            Body::SettingsRequest(_) | Body::SettingsPart(_) | Body::SettingsAnswer(_) => {
+                return None;
             }
         })
     }
@@ -468,9 +400,7 @@ impl StatusMessage {
             outside_up: self.fitness.outside_up,
             inside_up: self.fitness.inside_up,
             stalled_workers: self.fitness.stalled_workers,
-            // An earlier release knows no faults, and must not hand over to a member that has one.
-            warm: self.fitness.warm && self.fitness.faults.is_empty(),
-            warm_despite_faults: self.fitness.warm,
+            warm: self.fitness.warm,
             addresses_differ: self.fitness.addresses_differ,
             outside_mute: self.fitness.faults.contains(Fault::Silent(Side::Outside)),
             inside_mute: self.fitness.faults.contains(Fault::Silent(Side::Inside)),
@@ -478,15 +408,13 @@ impl StatusMessage {
             outside_verified: self.fitness.is_verified(Side::Outside),
             inside_verified: self.fitness.is_verified(Side::Inside),
             hosts_unverified: self.fitness.hosts_unverified.to_vec(),
-            health: extension.health.as_ref().map(|report| Box::new(report.to_wire())),
-            sent_ns: extension.sent.map(|sent| sent.0),
+            health: Some(Box::new(extension.health.to_wire())),
+            sent_ns: Some(extension.sent.0),
             round_trips: extension
                 .round_trips_ns
                 .iter()
                 .map(|(id, ns)| wire::RoundTrip { member: id.0, ns: *ns })
                 .collect(),
-            outside_deaf: extension.deaf[0],
-            inside_deaf: extension.deaf[1],
             placements: extension.placements,
             settings_read: extension.verdict.proposal,
             settings_problem: extension.verdict.problem.clone(),
@@ -496,9 +424,6 @@ impl StatusMessage {
 
     fn from_wire(wire: &wire::Status) -> Option<Self> {
         let mac = |bytes: &[u8]| bytes.try_into().ok().map(MacAddr);
-        let mut faults = Faults(wire.faults);
-        faults.set(Fault::Silent(Side::Outside), wire.outside_mute);
-        faults.set(Fault::Silent(Side::Inside), wire.inside_mute);
         Some(Self {
             incarnation: Incarnation(wire.incarnation),
             port_macs: PortMacs {
@@ -513,9 +438,9 @@ impl StatusMessage {
                 outside_up: wire.outside_up,
                 inside_up: wire.inside_up,
                 stalled_workers: wire.stalled_workers,
-                warm: wire.warm || wire.warm_despite_faults,
+                warm: wire.warm,
                 addresses_differ: wire.addresses_differ,
-                faults,
+                faults: Faults(wire.faults),
                 verified: [wire.outside_verified, wire.inside_verified],
                 hosts_unverified: wire.hosts_unverified.first_chunk().copied().unwrap_or_default(),
             },
@@ -548,23 +473,22 @@ impl Neighbour {
 }
 
 impl StatusExtension {
-    fn from_wire(wire: &wire::Status) -> Self {
-        Self {
-            sent: wire.sent_ns.map(Nanos),
+    fn from_wire(wire: &wire::Status) -> Option<Self> {
+        Some(Self {
+            sent: Nanos(wire.sent_ns?),
             round_trips_ns: wire
                 .round_trips
                 .iter()
                 .map(|it| (MemberId(it.member), it.ns))
                 .collect(),
-            deaf: [wire.outside_deaf, wire.inside_deaf],
-            health: wire.health.as_ref().map(|wire| Box::new(HealthReport::from_wire(wire))),
+            health: Box::new(HealthReport::from_wire(wire.health.as_ref()?)),
             placements: wire.placements,
             verdict: Verdict {
                 proposal: wire.settings_read,
                 problem: wire.settings_problem.clone(),
             },
             unready_sas: wire.unready_sas,
-        }
+        })
     }
 }
 
@@ -583,10 +507,9 @@ mod tests {
         let status = StatusMessage { incarnation: Incarnation(7), port_macs, inside, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
         let extension = StatusExtension {
-            sent: Some(Nanos(77)),
+            sent: Nanos(77),
             round_trips_ns,
-            deaf: [false, true],
-            health: Some(Box::new(HealthReport {
+            health: Box::new(HealthReport {
                 worked: [(MemberId(2), [[true, false, true], [false, true, false]])].into(),
                 lost: vec![(MemberId(3), 4)],
                 has_bgp: true,
@@ -594,7 +517,7 @@ mod tests {
                 behind: vec![MemberId(3)],
                 traffic_problem: Some("target t1 fails its health check".to_owned()),
                 ..HealthReport::default()
-            })),
+            }),
             placements: 3,
             verdict: Verdict { proposal: 4, problem: "no [local]".to_owned() },
             unready_sas: 4_200,
@@ -628,18 +551,6 @@ mod tests {
     }
 
     #[test]
-    fn refused_configuration_change_is_understood_in_both_directions_during_an_upgrade() {
-        let busy = Failure::temporary("another configuration change is in progress");
-        let answer = MemberMessage::SettingsAnswer { number: 7, outcome: Err(busy) };
-        let mut released = wire::Message::decode(&answer.encode()[1..]).unwrap();
-        let Some(Body::SettingsAnswer(fields)) = &mut released.body else { panic!() };
-        assert!(fields.failure.take().is_some());
-        assert_eq!(fields.next_action.as_deref(), Some("try again in a moment"));
-        let bytes = [vec![FIRST_BYTE], released.encode_to_vec()].concat();
-        assert_eq!(MemberMessage::decode(&bytes), Some(answer));
-    }
-
-    #[test]
     fn member_health_text_lists_the_reasons_for_being_unhealthy() {
         assert_eq!(FIT.to_string(), "fit");
         let unfit = Fitness { inside_up: false, stalled_workers: 2, ..FIT };
@@ -650,15 +561,24 @@ mod tests {
     }
 
     #[test]
-    fn older_release_decodes_the_status_of_a_member_with_any_health_fault_as_not_ready() {
+    fn previous_release_reads_the_faults_of_a_warm_member() {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
-        let mut fitness = FIT;
-        fitness.faults.set(Fault::Disk, true);
-        let status =
-            StatusMessage { incarnation: Incarnation(7), port_macs, inside: (None, None), fitness };
-        let wire = status.to_wire(&StatusExtension::default());
-        assert!(!wire.warm);
-        assert_eq!(StatusMessage::from_wire(&wire), Some(status));
+        let (incarnation, inside) = (Incarnation(7), (None, None));
+        for fault in [Fault::Silent(Side::Outside), Fault::Silent(Side::Inside), Fault::Disk] {
+            let mut fitness = FIT;
+            fitness.faults.set(fault, true);
+            let status = StatusMessage { incarnation, port_macs, inside, fitness };
+            let wire = status.to_wire(&StatusExtension::default());
+
+            // These are the steps of release 0.3.0.
+            let mut read = Faults(wire.faults);
+            read.set(Fault::Silent(Side::Outside), wire.outside_mute);
+            read.set(Fault::Silent(Side::Inside), wire.inside_mute);
+            assert_eq!(read, fitness.faults);
+
+            // That release takes the warm-up from field 7 or field 20.
+            assert!(wire.encode_to_vec().windows(3).any(|it| it == [0xa0, 1, 1]));
+        }
     }
 
     proptest! {

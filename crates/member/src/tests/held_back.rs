@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::networks::tables::TablesKeeper;
-use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
+use holdfast_cluster::{ChildRecord, Command, State, StateChange};
 use holdfast_ike::testing::{ClientConfig, Pair};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::FlowKey;
@@ -38,10 +38,9 @@ impl Fixture {
     }
 
     fn put(&mut self, parameters: ChildSaParameters, replaces: Option<Spi>) -> Spi {
-        let (inbound_spi, ike, later) =
-            (parameters.inbound_spi, self.child.ike, UnknownFields::NONE);
+        let (inbound_spi, ike) = (parameters.inbound_spi, self.child.ike);
         let parameters = Box::new(parameters);
-        self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields: later });
+        self.change(StateChange::PutChildSa { ike, parameters, replaces, encrypted_keys: None });
         let child = self.state.child(inbound_spi).unwrap().clone();
         self.tables.add(&child, &self.state);
         inbound_spi
@@ -140,7 +139,6 @@ fn packet_on_the_loser_of_a_collision_draws_no_replies_after_ike_has_forgotten_t
         connection: fixture.child.parameters.connection.as_str().into(),
         state: record,
         login_revision: 0,
-        unknown_fields: UnknownFields::NONE,
     });
     fixture.add(loser.get(), Some(winner));
 

@@ -6,7 +6,7 @@ use super::node::SentFrame;
 use super::setup::COMMON;
 use super::{Event, World};
 use super::{Peer, Target};
-use holdfast_cluster::{MemberId, StateChange, UnknownFields};
+use holdfast_cluster::{MemberId, StateChange};
 use holdfast_member::testing;
 use holdfast_packet::{MacAddr, Side};
 
@@ -31,8 +31,8 @@ impl World {
         let (ike, total) = (state.ike_sas().next()?.0, state.children().len() + sas as usize);
         let put = |sa| {
             let parameters = Box::new(crowd.parameters(sa)?);
-            let later = UnknownFields::NONE;
-            Some(StateChange::PutChildSa { ike, parameters, replaces: None, unknown_fields: later })
+
+            Some(StateChange::PutChildSa { ike, parameters, replaces: None, encrypted_keys: None })
         };
         // All reservations are made first, because each one searches the children of the IKE SA.
         let entry = |first| {

@@ -1,11 +1,10 @@
-//! Analysis for `config check`: finds connections that no peer can match, what happens to the peers
-//! that a connection refuses for their addresses, and peers whose connection changes after an
-//! upgrade.
+//! Analysis for `config check`: finds connections that no peer can match, and what happens to the
+//! peers that a connection refuses for their addresses.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
-use holdfast_eap::{Account, Offer, normal_name};
+use holdfast_eap::{Offer, normal_name};
 
 use super::rules::Breadth;
 use crate::policy::config::{Connection, Identity};
@@ -15,18 +14,6 @@ use crate::policy::credentials::RemoteAuth;
 /// that differ only in `allowed_sources` do not yield millions of pairs.
 const OVERLAPS_MAX: usize = 16;
 
-/// A change in which connection some peers get once all cluster members are upgraded to feature
-/// level 15. Both fields are indices into the list of connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reassignment {
-    /// The index of the connection that the affected peers get after the cluster's upgrade to
-    /// feature level 15.
-    pub connection: usize,
-    /// The index of the connection that the affected peers get before the cluster's upgrade to
-    /// feature level 15, when the first match in the file wins.
-    pub previous: usize,
-}
-
 /// A connection that also accepts peers of a connection with `allowed_sources` or `common`. The
 /// numbers are indices into the list of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,20 +22,6 @@ pub struct Overlap {
     pub restricted: usize,
     /// The index of the other connection.
     pub other: usize,
-    /// The result for the peers that both connections select.
-    pub kind: OverlapKind,
-}
-
-/// The result for the peers that a restricted connection and another connection both select.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OverlapKind {
-    /// The other connection is written for the same peers, and takes those that the restriction
-    /// excludes.
-    Alternative,
-    /// The other connection is more general, so the peers that the restriction excludes are refused.
-    MoreGeneral,
-    /// The other connection wins by its CAs, but lost to the restriction in earlier releases.
-    NarrowerCas,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -128,18 +101,6 @@ impl<'a> Audience<'a> {
                 || other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it)))
     }
 
-    /// Returns whether one peer can have an identity, an address and a key or CA that both
-    /// connections admit.
-    fn overlaps(&self, other: &Self) -> bool {
-        // No cluster below level 15 has had a connection with these conditions.
-        let is_old = |it: &Self| it.connection.admission.includes(&super::Admission::default());
-        self.shares_identity(other)
-            && is_old(self)
-            && is_old(other)
-            && self.connection.common.is_none_or(|common| other.connection.is_at(common))
-            && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
-    }
-
     fn shares_identity(&self, other: &Self) -> bool {
         match (&self.identity, &other.identity) {
             _ if self.domain.as_ref().zip(other.domain.as_ref()).is_some_and(|(a, b)| a != b) => {
@@ -179,12 +140,6 @@ impl<'a> Audience<'a> {
     fn exact_identity(&self) -> Option<&Identity> {
         self.identity.as_ref().filter(|it| !matches!(it, Identity::Pattern(_)))
     }
-
-    /// Returns whether the connection's `remote_id` matches other peers from cluster feature
-    /// level 15 on, because wildcards and prefixes in it are no longer taken literally.
-    const fn is_reinterpreted(&self) -> bool {
-        self.connection.previous_remote_id.is_some()
-    }
 }
 
 /// Groups the indices of the connections by their exact `remote_id`. Those with a pattern or no
@@ -213,11 +168,10 @@ pub fn shadowed_connections(connections: &[impl Borrow<Connection>]) -> Vec<(usi
     hidden.collect()
 }
 
-/// Returns, for each connection with `allowed_sources` or `common`, the other connections that may
-/// accept its peers: the first with narrower CAs, all alternatives, and the first more general
-/// connection unless an alternative accepts every peer.
+/// Returns, for each connection with `allowed_sources` or `common`, the connections that are written
+/// for the same peers, and take those that the restriction excludes.
 #[must_use]
-pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Overlap> {
+pub fn alternatives_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Overlap> {
     let is_restricted =
         |it: &Connection| it.common.is_some() || !it.admission.allowed_sources.is_empty();
     let mut all: Vec<Audience<'_>> =
@@ -230,70 +184,24 @@ pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Ov
     let mut found = Vec::new();
     for (restricted, own) in all.iter().enumerate().filter(|(_, it)| is_restricted(it.connection)) {
         let exact = own.exact_identity().and_then(|it| places.get(&Some(it)));
-        let lists = exact.into_iter().chain(places.get(&None)).map(|list| {
+        let later = exact.into_iter().chain(places.get(&None)).flat_map(|list| {
             let is_before = |it: &usize| all.get(*it).is_some_and(|it| it.breadth <= own.breadth);
-            list.split_at(list.partition_point(is_before))
+            list.split_at(list.partition_point(is_before)).1
         });
-        let with_audience = |place: &usize| Some((*place, all.get(*place)?));
-        if matches!(own.kind, Kind::Certificate | Kind::Tls) {
-            let earlier = lists.clone().flat_map(|(earlier, _)| earlier).filter_map(with_audience);
-            let mut winners = earlier
-                .filter(|(_, it)| own.breadth.used_to_beat(it.breadth) && it.may_share_peers(own));
-            let kind = OverlapKind::NarrowerCas;
-            found.extend(winners.next().map(|(other, _)| Overlap { restricted, other, kind }));
-        }
-        let later = lists.flat_map(|(_, later)| later).filter_map(with_audience);
+        let later = later.filter_map(|place| Some((*place, all.get(*place)?)));
         let later = later.filter(|(_, it)| it.reaches_beyond(own)).take(OVERLAPS_MAX);
         for (other, Audience { connection, .. }) in later {
-            let is_alternative = connection.selects_no_more_than(own.connection);
-            let kind =
-                if is_alternative { OverlapKind::Alternative } else { OverlapKind::MoreGeneral };
-            found.push(Overlap { restricted, other, kind });
+            // A more general connection gets none of the excluded peers, because they are refused.
+            if !connection.selects_no_more_than(own.connection) {
+                break;
+            }
+            found.push(Overlap { restricted, other });
             let takes_all =
                 !is_restricted(connection) && own.connection.selects_no_more_than(connection);
-            if takes_all || !is_alternative {
+            if takes_all {
                 break;
             }
         }
     }
     found
-}
-
-/// Returns the connections that some peers will get instead of their current one when the cluster
-/// reaches feature level 15, from which the most specific connection wins rather than the first.
-#[must_use]
-pub fn changed_by_level(
-    connections: &[impl Borrow<Connection>],
-    users: &BTreeMap<String, Account>,
-) -> Vec<Reassignment> {
-    let all: Vec<Audience<'_>> = connections.iter().map(|it| Audience::of(it.borrow())).collect();
-    let places = by_identity(&all);
-    let changes = all.iter().enumerate().filter_map(|(connection, new)| {
-        let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {
-            (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
-            (Kind::Radius, Kind::Password) => !users.is_empty(),
-            // Of two equally narrow connections, the first in the file wins.
-            _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
-        };
-        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to
-        // later connections.
-        let searched = if new.is_reinterpreted() { all.len() } else { connection };
-        let is_previous = |place: &usize| {
-            let old = all.get(*place);
-            old.is_some_and(|old| {
-                !old.is_reinterpreted() && loses(*place, old) && old.overlaps(new)
-            })
-        };
-        let first_with = |identity| {
-            let mut earlier =
-                places.get(&identity)?.iter().copied().take_while(|it| *it < searched);
-            earlier.find(is_previous)
-        };
-        let previous = match new.exact_identity() {
-            Some(own) => [Some(own), None].into_iter().filter_map(first_with).min(),
-            None => (0..searched).find(is_previous),
-        }?;
-        Some(Reassignment { connection, previous })
-    });
-    changes.collect()
 }

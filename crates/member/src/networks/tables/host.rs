@@ -4,7 +4,6 @@ use super::{ConnectionTables, TablesKeeper};
 use crate::context::Context;
 use crate::succession::Succession;
 use crate::{Connection, Member};
-use holdfast_cluster::level;
 use holdfast_datapath::{ConnectionNetworks, HostTable, LearnedAddresses, MachineRoutes};
 use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, SocketAddr};
@@ -42,6 +41,7 @@ pub(super) fn networks_of(connections: &[Connection]) -> ConnectionNetworks {
         networks.remote.extend(connection.remote_ranges().map(|(range, _)| (index, range)));
         networks.pools.extend(connection.pool.iter().flat_map(|it| it.ranges.iter().copied()));
         networks.learning.extend(connection.bgp().map(|_| index));
+        networks.translated.extend(connection.source_nat.is_on().then_some(index));
         if !connection.transport {
             networks.local.extend(connection.inside_ts().iter().map(|it| (index, it.addresses)));
         }
@@ -75,7 +75,6 @@ pub(super) fn table(
     let is_open = traffic.addresses.nat.machine_networks && traffic.own.host_address().is_some();
     let [outside_v6, inside_v6] = traffic.own.v6;
     Some(Box::new(HostTable {
-        has_earlier_members: cx.level() < level::BALANCER,
         // No reply could return without an inside IPv6 address.
         own_v6: inside_v6
             .or(outside_v6.filter(|_| traffic.is_one_port))
