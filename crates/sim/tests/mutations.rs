@@ -89,7 +89,7 @@ assert_detected! {
     detects_lease_unheeded: LeaseUnheeded, 1 => ["SpokeWithoutLease"];
 
     // The log.
-    detects_persisted_early: PersistedEarly, 183 =>
+    detects_persisted_early: PersistedEarly, 35 =>
         [STUCK, "RepeatedDifferently", "Halted", "StatesDiffer", "ForgottenSa", "NumberTwice", "does not start"];
     detects_entry_skipped: EntrySkipped, 1 => ["StatesDiffer", "ForgottenSa"];
     detects_term_used_again: TermUsedAgain, 132 => ["TwoLeaders"];
