@@ -353,6 +353,8 @@ fn mapped_flow_keeps_its_nat_port_on_every_tunnel_of_its_site_and_after_a_failov
     cluster.log_out(0).unwrap();
     cluster.run_ms(200);
     assert_eq!(echo(&mut cluster, 1), (port, 1));
+    // The standbys learn the host's MAC address from the owner's periodic reports.
+    cluster.run_ms(1_000);
     fail_over(&mut cluster, 1..2);
     assert_eq!(echo(&mut cluster, 1), (port, 1));
     let session = cluster.state().sessions().log().open().last().unwrap();
