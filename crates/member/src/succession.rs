@@ -496,7 +496,7 @@ impl Member {
                 && !self.succession.awaits_checks
                 && self.sas.are_warm()
                 && !self.state().is_locked()
-                && !self.cx.replica.is_below_floor()
+                && !self.cx.replica.is_held_below_floor()
                 && self.tables.is_complete()
                 && !self.tables.routing.is_loading()
                 && self.nat.is_warm(&self.tables.nat)
