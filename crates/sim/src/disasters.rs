@@ -10,10 +10,13 @@
 
 use crate::plan::Plan;
 use crate::run::{Outcome, Run};
-use crate::world::{MarksLink, Peer, RunState, Setup, World};
-use holdfast_cluster::{IkeSpi, MemberId, SessionPolicy};
-use holdfast_ike::Start;
-use holdfast_member::OperatorRequest;
+use crate::world::{Disk, MarksLink, Peer, RunState, Setup, World};
+use holdfast_api::{ChangeSas, SaChange};
+use holdfast_cluster::{IkeSpi, MemberId, SessionPolicy, State};
+use holdfast_ike::testing::RekeyRefusal;
+use holdfast_ike::{Start, SyncSupport};
+use holdfast_member::{OperatorRequest, limits};
+use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 use std::collections::BTreeSet;
 
@@ -23,6 +26,10 @@ const ROUNDS: usize = 4;
 const INTERVAL_US: u64 = 10_000;
 /// The interval between a peer's requests while the marks lag.
 const RUSH_US: u64 = 500;
+/// A volume lifetime that a peer reaches within a series.
+const LIFETIME_PACKETS: u64 = 300;
+/// The error with which some peers refuse every rekey.
+const NO_ADDITIONAL_SAS: u16 = 35;
 /// The timeout for an election, a login, or the gateway's next attempt to initiate.
 const TIMEOUT_MS: u64 = 5_000;
 /// The time after which a peer without answers connects again, once the disasters are over.
@@ -36,10 +43,81 @@ enum Disaster {
     Switchover,
     /// The marks reach one standby late and the other not at all, and then the owner crashes.
     LaggingMarks,
+    /// The marks reach no standby, until the owner gives way.
+    StalledMarks,
     /// All members go back to a copy of their disks.
     Restore,
+    /// The same, with a copy in which a successor had begun an exchange that nobody else knew of.
+    RestoreAfterFailovers,
+    /// All members go back to data from before the marks, which they must migrate.
+    OldBackup,
     /// All members but one are lost for good.
     ForcedQuorum(SessionPolicy),
+}
+
+/// The IKE exchange that precedes a disaster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Exchange {
+    None,
+    PeerRekeysChild,
+    PeerRekeysIke,
+    PeerDeletesChild,
+    PeerDeletesIke,
+    GatewayRekeysChild,
+    GatewayRekeysIke,
+    BothRekeyChild,
+    BothRekeyIke,
+}
+
+impl Exchange {
+    /// The exchanges in which the gateway has a request of its own to repeat.
+    const OF_GATEWAY: [Self; 4] = [
+        Self::GatewayRekeysChild,
+        Self::GatewayRekeysIke,
+        Self::BothRekeyChild,
+        Self::BothRekeyIke,
+    ];
+
+    const WEIGHTED: [Self; 12] = [
+        Self::None,
+        Self::None,
+        Self::None,
+        Self::PeerRekeysChild,
+        Self::PeerRekeysChild,
+        Self::PeerRekeysIke,
+        Self::PeerDeletesChild,
+        Self::PeerDeletesIke,
+        Self::GatewayRekeysChild,
+        Self::GatewayRekeysIke,
+        Self::BothRekeyChild,
+        Self::BothRekeyIke,
+    ];
+
+    fn begin_at(self, peer: &mut Peer, now: Nanos) {
+        match self {
+            Self::PeerRekeysChild | Self::BothRekeyChild => peer.rekey(now),
+            Self::PeerRekeysIke | Self::BothRekeyIke => peer.rekey_ike(now),
+            Self::PeerDeletesChild => peer.delete_child(now),
+            Self::PeerDeletesIke => peer.delete_ike(now),
+            Self::None | Self::GatewayRekeysChild | Self::GatewayRekeysIke => {}
+        }
+    }
+
+    /// Returns the SAs that the owner is asked to rekey.
+    fn rekeyed_by_gateway(self, state: &State) -> Vec<ChangeSas> {
+        let all = ChangeSas::default;
+        match self {
+            Self::GatewayRekeysChild | Self::BothRekeyChild => {
+                let spis = state.ike_sas().flat_map(|(ike, _)| state.children_of(ike));
+                spis.map(|spi| ChangeSas { child_spi: Some(spi.get()), ..all() }).collect()
+            }
+            Self::GatewayRekeysIke | Self::BothRekeyIke => state
+                .ike_sas()
+                .map(|(spi, _)| ChangeSas { ike_spi: Some(spi.0), ..all() })
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
 }
 
 struct Disasters<'a> {
@@ -61,6 +139,9 @@ pub(crate) fn run(plan: &Plan, tell: bool) -> Outcome {
         start: random.chance(400).then_some(Start::Now),
         esn: plan.setup.esn,
         policy: plan.setup.policy,
+        load_us: plan.setup.load_us,
+        peer_sync: if random.chance(500) { SyncSupport::BOTH } else { SyncSupport::NONE },
+        child_lifetime_packets: if random.chance(200) { LIFETIME_PACKETS } else { 0 },
         ..Setup::default()
     };
     let mut plan =
@@ -97,6 +178,11 @@ fn ike_sas(world: &World, id: MemberId) -> BTreeSet<IkeSpi> {
 impl Disasters<'_> {
     fn play(&mut self) -> Result<(), String> {
         self.connect()?;
+        if self.random.chance(150) {
+            let refusal = RekeyRefusal::Refuses(NO_ADDITIONAL_SAS);
+            self.run.world.peers_mut().iter_mut().for_each(|peer| peer.refuse_rekeys(refusal));
+            self.note("the peers refuse rekeys");
+        }
         for _ in 0..ROUNDS {
             let disaster = self.draw_disaster();
             self.round(disaster)?;
@@ -124,12 +210,17 @@ impl Disasters<'_> {
     }
 
     fn draw_disaster(&mut self) -> Disaster {
-        match self.random.below(12) {
+        // A pair needs the operator to fail over twice, and a witness has a state of its own.
+        let has_three = self.run.plan.setup.members - self.run.plan.setup.witnesses == 3;
+        match self.random.below(18) {
             0..=3 => Disaster::Crash,
             4 => Disaster::Switchover,
             5 => Disaster::LaggingMarks,
-            6..=8 => Disaster::Restore,
-            9..=10 => Disaster::ForcedQuorum(SessionPolicy::Keep),
+            6 => Disaster::StalledMarks,
+            7..=10 if has_three => Disaster::RestoreAfterFailovers,
+            11 if has_three => Disaster::OldBackup,
+            7..=13 => Disaster::Restore,
+            14..=16 => Disaster::ForcedQuorum(SessionPolicy::Keep),
             _ => Disaster::ForcedQuorum(SessionPolicy::Delete),
         }
     }
@@ -141,15 +232,15 @@ impl Disasters<'_> {
         let ignores = self.random.chance(300);
         self.run.world.peers_mut().iter_mut().for_each(|it| it.set_ignoring_requests(ignores));
 
-        self.exchange(standby);
+        self.exchange(&Exchange::WEIGHTED, standby);
         let cut_off = match (self.random.below(3), disaster) {
-            (0, _) => None,
+            (0, _) | (_, Disaster::RestoreAfterFailovers) => None,
             (1, Disaster::Crash | Disaster::Restore) => Some(owner),
             _ => Some(standby),
         };
         self.note(&format!("{disaster:?}, owner {owner}, cut off {cut_off:?}, ignores {ignores}"));
         cut_off.into_iter().for_each(|id| self.run.world.isolate(id));
-        self.exchange(owner);
+        self.exchange(&Exchange::WEIGHTED, owner);
 
         match disaster {
             Disaster::Crash => self.run.world.kill(owner),
@@ -157,7 +248,10 @@ impl Disasters<'_> {
                 self.run.world.ask(owner, OperatorRequest::handover(None));
             }
             Disaster::LaggingMarks => self.delay_marks(owner, standby),
+            Disaster::StalledMarks => self.stall_marks(owner),
             Disaster::Restore => self.restore(),
+            Disaster::RestoreAfterFailovers => self.restore_after_failovers(owner)?,
+            Disaster::OldBackup => self.run.world.restore_old_backup(owner),
             Disaster::ForcedQuorum(sessions) => self.force_quorum(standby, sessions)?,
         }
         self.pass_time(100);
@@ -170,28 +264,29 @@ impl Disasters<'_> {
         Ok(())
     }
 
-    /// Sometimes begins an IKE exchange, and returns at some point in the middle of it. The log of
-    /// `watched` shows when the gateway initiates.
-    fn exchange(&mut self, watched: MemberId) {
-        let (world, kind) = (&mut self.run.world, self.random.below(8));
+    /// Begins one of `choices`, and returns at some point in the middle of it. The log of `watched`
+    /// shows when the gateway initiates.
+    fn exchange(&mut self, choices: &[Exchange], watched: MemberId) {
+        let drawn = choices.get(self.random.below(choices.len() as u64) as usize);
+        let (world, kind) = (&mut self.run.world, drawn.copied().unwrap_or(Exchange::None));
         let (now, known) = (world.now(), ike_sas(world, watched));
-        let action: fn(&mut Peer, _) = match kind {
-            0..=1 => Peer::rekey,
-            2 => Peer::rekey_ike,
-            3 => Peer::delete_child,
-            4 => Peer::delete_ike,
-            _ => return,
-        };
-        world.peers_mut().iter_mut().for_each(|peer| action(peer, now));
+        world.peers_mut().iter_mut().for_each(|peer| kind.begin_at(peer, now));
+        if let Some(owner) = world.owner() {
+            let states = world.node(owner).into_iter().map(|node| node.member().state());
+            let selections: Vec<_> = states.flat_map(|it| kind.rekeyed_by_gateway(it)).collect();
+            for selection in selections {
+                world.ask(owner, OperatorRequest::change_sas(SaChange::Rekey, selection));
+            }
+        }
 
-        if kind == 4 && self.run.plan.setup.start.is_some() {
+        if kind == Exchange::PeerDeletesIke && self.run.plan.setup.start.is_some() {
             // A gateway that backs off for longer meets the disaster without an IKE SA.
             let _ = world.run_until(TIMEOUT_MS, |it| !ike_sas(it, watched).is_subset(&known));
         }
         // The steps of an exchange take between some microseconds and some milliseconds.
         let most_us = 1 << self.random.between(4, 14);
         world.run_for_us(self.random.below(most_us));
-        self.note(&format!("exchange {kind}"));
+        self.note(&format!("exchange {kind:?}"));
     }
 
     fn delay_marks(&mut self, owner: MemberId, silent: MemberId) {
@@ -212,12 +307,50 @@ impl Disasters<'_> {
         self.set_traffic(INTERVAL_US);
     }
 
+    fn stall_marks(&mut self, owner: MemberId) {
+        self.run.world.heal();
+        self.run.world.set_marks_links_from(owner, MarksLink::Cut);
+        self.run.world.run_for_ms(limits::MARKS_STALLED_MS);
+        self.pass_time(300);
+        self.run.world.set_marks_links_from(owner, MarksLink::Shared);
+    }
+
     fn restore(&mut self) {
-        let world = &self.run.world;
-        let copies: Vec<_> = world.nodes().map(|(id, _)| (id, world.copy_disk(id))).collect();
+        let copies = self.copy_disks();
         // A peer repeats an unanswered request after half a second.
         self.pass_time(1_000);
+        self.restore_disks(copies);
+    }
 
+    /// Lets two successors continue the same IKE SA record. The first one's message is never
+    /// committed, but the restore brings it back after the second one has sent its own.
+    fn restore_after_failovers(&mut self, owner: MemberId) -> Result<(), String> {
+        self.pass_time(100);
+        self.run.world.kill(owner);
+        self.run.heal();
+        let first = self.wait_for_owner()?;
+        self.pass_time(300);
+
+        self.run.world.isolate(first);
+        self.exchange(&Exchange::OF_GATEWAY, first);
+        self.pass_time(20);
+        let copies = self.copy_disks();
+
+        let has_second = |world: &World| world.owner().is_some_and(|it| it != first);
+        self.run.world.run_until(TIMEOUT_MS, has_second).ok_or("no second successor")?;
+        self.pass_time(100);
+        self.exchange(&Exchange::OF_GATEWAY, first);
+        self.pass_time(100);
+        self.restore_disks(copies);
+        Ok(())
+    }
+
+    fn copy_disks(&self) -> Vec<(MemberId, Disk)> {
+        let world = &self.run.world;
+        world.nodes().map(|(id, _)| (id, world.copy_disk(id))).collect()
+    }
+
+    fn restore_disks(&mut self, copies: Vec<(MemberId, Disk)>) {
         let world = &mut self.run.world;
         copies.iter().for_each(|(id, _)| world.kill(*id));
         copies.into_iter().for_each(|(id, copy)| world.restore_disk(id, copy));

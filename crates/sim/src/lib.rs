@@ -79,7 +79,8 @@
 //! switched off (invariant 8).
 //!
 //! One seed in four takes a further cluster through crashes, restored backups and a forced quorum, each
-//! in the middle of an IKE exchange. Its gateway may initiate, and its peers may ignore requests.
+//! in the middle of an IKE exchange. Its gateway may initiate and rekey, and its peers may ignore
+//! requests or refuse rekeys.
 //!
 //! One seed in six also kills the owner of a client that [refuses rekeys](refusers), which must be
 //! answered again within three seconds. One seed in eight plays its faults once more with sites that

@@ -14,6 +14,7 @@ use holdfast_member::{
     FetchError, Input, MemberConfig, MemberError, OperatorReply, OperatorRequest, TargetEvent,
 };
 use holdfast_packet::{MacAddr, Side, arp, ethernet, frame};
+use holdfast_replica::{HardState, Recovered, SnapshotImage};
 use std::net::Ipv4Addr;
 
 impl World {
@@ -184,6 +185,29 @@ impl World {
     #[must_use]
     pub fn copy_disk(&self, id: MemberId) -> Disk {
         self.nodes.get(&id).map(Node::disk).unwrap_or_default()
+    }
+
+    /// Switches all members off, and gives them the state of `source` as a release from before the
+    /// marks would have stored it. Its SAs may have delivered more packets than that state shows.
+    pub fn restore_old_backup(&mut self, source: MemberId) {
+        let Some(mut old) = self.node(source).map(|node| node.member().state().clone()) else {
+            return;
+        };
+        old.rewind_to_horizons();
+        let (index, term) = (old.applied(), old.owner().map_or(0, |owner| owner.epoch.0));
+        let stored = Recovered {
+            hard_state: HardState { term, vote: 0, commit: index },
+            snapshot: Some(SnapshotImage { index, term, data: old.snapshot().into() }),
+            ..Recovered::default()
+        };
+
+        let members: Vec<MemberId> = self.nodes.keys().copied().collect();
+        for id in members {
+            self.switch_off(id);
+            let mut disk = Disk::holding(stored.clone());
+            disk.boot();
+            self.restore_disk(id, disk);
+        }
     }
 
     /// Restores a dead member's disk from an earlier copy.

@@ -3,8 +3,7 @@
 use super::*;
 use holdfast_api::{FailureCode, ProblemCode};
 use holdfast_cluster::{Mutation, State, level};
-use holdfast_replica::{HardState, Recovered, SnapshotImage};
-use holdfast_sim::world::{Disk, Violation};
+use holdfast_sim::world::Violation;
 use std::collections::BTreeSet;
 
 const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
@@ -39,22 +38,7 @@ fn step(state: &State) -> Step {
 fn stopped_with_old_data(mutation: Option<Mutation>) -> World {
     let mut world = connected(Setup { peers: 2, mutation, ..Setup::default() });
     world.run_for_ms(2_000);
-
-    let mut old = state(&world, owner(&world)).clone();
-    old.rewind_to_horizons();
-    let (index, term) = (old.applied(), old.owner().unwrap().epoch.0);
-    let stored = Recovered {
-        hard_state: HardState { term, vote: 0, commit: index },
-        snapshot: Some(SnapshotImage { index, term, data: old.snapshot().into() }),
-        ..Recovered::default()
-    };
-
-    for id in MEMBERS {
-        world.switch_off(id);
-        let mut disk = Disk::holding(stored.clone());
-        disk.boot();
-        world.restore_disk(id, disk);
-    }
+    world.restore_old_backup(owner(&world));
     world
 }
 
