@@ -1,13 +1,17 @@
 //! Encoding and decoding of commands and snapshots. Decoding validates its input.
 
-mod parameters;
+pub(crate) mod parameters;
 
 use crate::bgp::{Bgp, BgpChange};
 use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::crls::{CrlCommand, Crls};
 use crate::digest::sha256_words;
 use crate::encryption::{Encryption, RecipientKey, decrypt_snapshot, encrypt_snapshot};
-use crate::past::{FirstHorizon, HorizonKind, SettleItem, Settled, Settlement};
+use crate::past::FirstHorizon;
+use crate::past::codec::{
+    horizon_kind_from_wire, settle_from_wire, settle_to_wire, settled_from_wire, settled_to_wire,
+    settlement_from_wire, settlement_to_wire,
+};
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, RecordName, RecordOwnership, fixed_digest,
 };
@@ -302,11 +306,7 @@ fn body_to_wire(command: &Command) -> wire::Body {
             owner: Some(owner_to_wire(*owner)),
             items: grants.iter().map(grant_to_wire).collect(),
         }),
-        Command::Settle { owner, items, last } => wire::Body::Settle(wire::Settle {
-            owner: Some(owner_to_wire(*owner)),
-            items: items.iter().map(settle_item_to_wire).collect(),
-            last: *last,
-        }),
+        Command::Settle { owner, items, last } => settle_to_wire(*owner, items, *last),
         Command::AdoptRecords { owner, from, ike_sas, children } => {
             wire::Body::AdoptRecords(wire::AdoptRecords {
                 owner: Some(owner_to_wire(*owner)),
@@ -392,11 +392,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             owner: required_owner(grant.owner)?,
             grants: grant.items.iter().map(grant_from_wire).collect::<Result<_, _>>()?,
         },
-        wire::Body::Settle(settle) => Command::Settle {
-            owner: required_owner(settle.owner)?,
-            items: settle.items.into_iter().map(settle_item_from_wire).collect::<Result<_, _>>()?,
-            last: settle.last,
-        },
+        wire::Body::Settle(settle) => settle_from_wire(settle)?,
         wire::Body::AdoptRecords(adopt) => adoption_from_wire(adopt)?,
         wire::Body::Hold(set) => hold_command_from_wire(set)?,
         wire::Body::SetTarget(set) => {
@@ -470,7 +466,7 @@ fn ownership_from_wire(
     Ok(RecordOwnership { owner: required_owner(ownership.owner)?, hold })
 }
 
-fn owner_to_wire(owner: Owner) -> wire::Owner {
+pub(crate) fn owner_to_wire(owner: Owner) -> wire::Owner {
     wire::Owner { member: owner.member.0, incarnation: owner.incarnation.0, epoch: owner.epoch.0 }
 }
 
@@ -482,7 +478,7 @@ pub(crate) fn owner_from_wire(owner: &wire::Owner) -> Owner {
     }
 }
 
-fn required_owner(owner: Option<wire::Owner>) -> Result<Owner, CodecError> {
+pub(crate) fn required_owner(owner: Option<wire::Owner>) -> Result<Owner, CodecError> {
     owner.map(|owner| owner_from_wire(&owner)).ok_or(CodecError::Invalid("the owner"))
 }
 
@@ -630,38 +626,14 @@ fn ike_from_wire(
     Ok((IkeSpi(ike.spi), record))
 }
 
-fn settle_item_to_wire(item: &SettleItem) -> wire::SettleItem {
-    wire::SettleItem {
-        spi: item.spi.get(),
-        settled: Some(settled_to_wire(item.outbound_next, &item.edge)),
-    }
-}
-
-fn settle_item_from_wire(item: wire::SettleItem) -> Result<SettleItem, CodecError> {
-    let settled = item
-        .settled
-        .ok_or(CodecError::Invalid("the sequence number state of an SA in a switchover"))?;
-    let Settled { outbound_next, edge } = settled_from_wire(settled)?;
-    Ok(SettleItem { spi: spi_from_wire(item.spi)?, outbound_next, edge })
-}
-
-fn settled_to_wire(outbound_next: u64, edge: &ReplaySnapshot) -> wire::Settled {
-    wire::Settled { outbound_next, edge: Some(edge_to_wire(edge)) }
-}
-
-fn settled_from_wire(settled: wire::Settled) -> Result<Settled, CodecError> {
-    let edge = settled.edge.ok_or(CodecError::Invalid("the replay window"))?;
-    Ok(Settled { outbound_next: settled.outbound_next, edge: edge_from_wire(&edge)? })
-}
-
-fn edge_to_wire(edge: &ReplaySnapshot) -> wire::ReplayEdge {
+pub(crate) fn edge_to_wire(edge: &ReplaySnapshot) -> wire::ReplayEdge {
     let right_edge = edge.right_edge;
     let run =
         |(first, last): &(u64, u64)| [right_edge.wrapping_sub(*first), last.wrapping_sub(*first)];
     wire::ReplayEdge { right_edge, unseen: edge.unseen.iter().flat_map(run).collect() }
 }
 
-fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplaySnapshot, CodecError> {
+pub(crate) fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplaySnapshot, CodecError> {
     let invalid = CodecError::Invalid("the replay window");
     let (pairs, rest) = edge.unseen.as_chunks::<2>();
     let run = |[left, more]: &[u64; 2]| {
@@ -672,31 +644,6 @@ fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplaySnapshot, CodecError>
     let unseen = unseen.filter(|_| rest.is_empty()).ok_or_else(|| invalid.clone())?;
     let edge = ReplaySnapshot { right_edge: edge.right_edge, unseen };
     if edge.is_well_formed() { Ok(edge) } else { Err(invalid) }
-}
-
-fn settlement_to_wire(settlement: Settlement) -> u32 {
-    match settlement {
-        Settlement::Open => 0,
-        Settlement::Begun => 1,
-        Settlement::Complete => 2,
-        Settlement::Void => 3,
-    }
-}
-
-fn settlement_from_wire(settlement: u32) -> Result<Settlement, CodecError> {
-    Ok(match settlement {
-        0 => Settlement::Open,
-        1 => Settlement::Begun,
-        2 => Settlement::Complete,
-        3 => Settlement::Void,
-        _ => return Err(CodecError::Invalid("the switchover state")),
-    })
-}
-
-fn horizon_kind_from_wire(kind: u32) -> Result<HorizonKind, CodecError> {
-    use HorizonKind::{Exact, Far, Ordinary};
-    let known = [Ordinary, Exact, Far].into_iter().find(|known| *known as u32 == kind);
-    known.ok_or(CodecError::Invalid("the kind of a Child SA's horizon"))
 }
 
 fn child_to_wire(record: &ChildRecord) -> wire::ChildSa {

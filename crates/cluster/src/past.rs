@@ -8,6 +8,7 @@
 //! `migration` in the `replica` crate. Only this module names a level below
 //! [`FLOOR`](crate::level::FLOOR), which `tests/tidy.rs` checks.
 
+pub(crate) mod codec;
 mod horizons;
 mod settlement;
 

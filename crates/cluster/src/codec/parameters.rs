@@ -187,7 +187,7 @@ fn addresses_from_wire(first: &[u8], last: &[u8]) -> Result<AddressRange, CodecE
     }
 }
 
-pub(super) fn spi_from_wire(spi: u32) -> Result<Spi, CodecError> {
+pub(crate) fn spi_from_wire(spi: u32) -> Result<Spi, CodecError> {
     Spi::new(spi).map_err(|_| CodecError::Invalid("an SPI"))
 }
 
