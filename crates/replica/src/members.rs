@@ -55,6 +55,8 @@ pub(crate) struct MembershipSteps {
     leaving_since: Option<Nanos>,
     /// The time at which this process first became the leader.
     first_led: Option<Nanos>,
+    /// Whether another member has refused this process as removed, since it last had a leader.
+    is_reported_removed: bool,
 }
 
 impl MembershipSteps {
@@ -133,6 +135,7 @@ impl Replica {
     pub(crate) fn advance_membership(&mut self) -> bool {
         let now = self.now();
         self.steps.note_role(self.node.raft.state, now);
+        self.steps.is_reported_removed &= self.leader().is_none();
         if !self.steps.may_take(&self.node.raft, self.state.applied())
             || self.cannot_own(self.config.id)
             || self.configuration.auto_leave
@@ -464,11 +467,24 @@ impl Replica {
     /// of a pair could lead alone beside the promoted standby. And a member whose removal a majority
     /// has committed may have missed the last step, which no leader sends again.
     pub fn handle_removal(&mut self) {
+        self.steps.is_reported_removed = true;
+
         let own = self.config.id;
         let is_leaving = self.state.membership().change().is_some_and(|it| it.remove == Some(own));
         if (is_leaving || self.is_pair()) && !self.is_halted() {
             self.halt(ReplicaError::Removed(own));
         }
+    }
+
+    /// Returns whether the log or another member says that this member was removed. A member that was
+    /// down during its removal has only the report, which a leader that accepts this member refutes.
+    #[must_use]
+    pub fn appears_removed(&self) -> bool {
+        let (own, configuration) = (self.config.id, &self.configuration);
+        let is_listed =
+            configuration.voters.contains(&own) || configuration.learners.contains(&own);
+        let is_left_out = !configuration.is_empty() && !is_listed;
+        is_left_out || self.steps.is_reported_removed
     }
 }
 

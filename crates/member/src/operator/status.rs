@@ -335,7 +335,9 @@ impl Member {
         for (member, level) in self.cx.replica.too_old_members() {
             add(Problem::member_too_old(member, level));
         }
-        if self.cx.replica.is_held_below_floor() {
+        if self.cx.replica.appears_removed() {
+            add(Problem::member_removed());
+        } else if self.cx.replica.is_held_below_floor() {
             add(Problem::migration_waiting(self.cx.level()));
         }
         lease_problems(&self.cx, &self.succession, now, &mut add);
@@ -345,12 +347,8 @@ impl Member {
         for worker in self.succession.stalled_workers() {
             add(Problem::worker_stalled(worker));
         }
-        let own = self.cx.config.id;
-        let configuration = self.cx.replica.configuration();
-        if configuration.is_empty() {
+        if self.cx.replica.configuration().is_empty() {
             add(Problem::waiting_to_join());
-        } else if !configuration.voters.contains(&own) && !configuration.learners.contains(&own) {
-            add(Problem::member_removed());
         }
         self.networks.address_problems(&self.cx, now, &mut add);
         self.succession.fixed_address_problem(&self.cx, &mut add);

@@ -121,3 +121,25 @@ fn held_upgrade_serves_nothing_below_the_floor_and_says_why_until_it_is_finalize
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     assert_eq!(replay_and_serve(&mut world), []);
 }
+
+#[test]
+fn removed_member_with_old_data_learns_of_its_removal_instead_of_waiting_for_the_migration() {
+    let mut world = stopped_with_old_data(None);
+    let removed = MEMBERS[2];
+    let has = |world: &mut World, code: ProblemCode| {
+        status(world, removed).problems.iter().any(|it| it.known_code() == Some(code))
+    };
+    world.restart(removed, true).unwrap();
+    world.run_for_ms(500);
+    assert!(has(&mut world, ProblemCode::MigrationWaiting));
+
+    // The transport of another member answers the greeting of a retired ID in this way.
+    world.input(removed, holdfast_member::Input::Removed);
+    assert_eq!(status(&mut world, removed).problems[0].code, ProblemCode::MemberRemoved.name());
+    assert!(!has(&mut world, ProblemCode::MigrationWaiting));
+
+    // A false report stops nobody, and the first leader refutes it.
+    MEMBERS[..2].iter().for_each(|id| world.restart(*id, true).unwrap());
+    assert_eq!(replay_and_serve(&mut world), []);
+    assert!(!has(&mut world, ProblemCode::MemberRemoved));
+}
