@@ -378,3 +378,9 @@ fn each_member_gets_the_package_for_its_system_and_none_is_touched_if_one_is_mis
         assert!(result.unwrap_err().message.contains(words) && !log.contains("cat >"), "{log}");
     }
 }
+
+#[test]
+fn ansible_role_checks_the_same_floor() {
+    let variables = include_str!("../../../../dist/ansible/roles/holdfast/vars/main.yml");
+    assert!(variables.contains(&format!("\nholdfast_level_floor: {FLOOR}\n")));
+}

@@ -1,4 +1,20 @@
 ---
+# The level of a member that does not answer is 0. The cluster's level vouches for that member.
+- name: Check that the cluster can work together with the new release
+  ansible.builtin.assert:
+    that: holdfast_levels | min >= holdfast_level_floor
+    fail_msg: >-
+      The cluster or a member is at feature level {{ holdfast_levels | min }}, but a rolling upgrade needs level
+      {{ holdfast_level_floor }}. Upgrade to release 0.3.0 with that release's role and finalize that upgrade first,
+      or stop all members and run the playbook again.
+    quiet: true
+  vars:
+    holdfast_clusters: "{{ holdfast_status.values() | map(attribute='cluster') | list }}"
+    holdfast_levels: >-
+      {{ holdfast_clusters | map(attribute='level', default=0) | list
+         + holdfast_clusters | map(attribute='members') | flatten | map(attribute='level', default=0) | select | list }}
+  when: holdfast_upgrading
+
 - name: Check that the other members are a majority
   ansible.builtin.assert:
     that: holdfast_members | length >= 3

@@ -1,6 +1,8 @@
 ---
 holdfast_play_members: "{{ ansible_play_hosts_all | select('in', holdfast_members) | list }}"
 holdfast_format: "{{ 'deb' if ansible_facts.os_family == 'Debian' else 'rpm' }}"
+# This release works together with an older one only from this feature level on.
+holdfast_level_floor: 35
 holdfast_poll_s: 2
 holdfast_retries: "{{ holdfast_wait_s | int // holdfast_poll_s + 1 }}"
 holdfast_apt_install: [env, LC_ALL=C, DEBIAN_FRONTEND=noninteractive, apt-get, install, --yes, --quiet, --no-remove,
