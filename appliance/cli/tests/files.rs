@@ -5,6 +5,8 @@ use crate::cli::host_setup::Verdict;
 use crate::common::port_losses::PORT_LOSSES_LEN;
 use crate::common::stats::{Writer, path_beside};
 use crate::config::Config;
+use crate::config::shared::{Document, text_of};
+use holdfast_cluster::level::{FLOOR, LEVEL};
 use holdfast_datapath::{COUNTERS_LEN, Metric};
 use holdfast_ipsec::DropReason;
 use std::fs;
@@ -36,6 +38,56 @@ fn config_check_summarizes_a_valid_configuration() {
     let ran = holdfast(&["config", "check", &configuration(directory.path(), |text| text)]);
     assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.stderr);
     assert!(ran.out.contains("Member 1 of 3, 1 connection, 2 targets"), "{}", ran.out);
+}
+
+/// Checks a sound file against a mock daemon at feature level `level`, whose one connection has source
+/// NAT and the further options in `connection`.
+fn checked_at_level(level: u32, connection: &str) -> Ran {
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration(directory.path(), |text| text);
+    let running = format!(
+        "addresses = {{ inside_hosts = true, common = '198.51.100.100', inside = '192.0.2.100', outside_prefix = '198.51.100.0/24', inside_prefix = '192.0.2.0/24' }}
+        target = [{{ name = 'a', address = '192.0.2.11' }}]
+        [[connection]]
+        name = 'acme'
+        psk = '{SECRET}'
+        remote_id = 'acme.example.org'
+        remote_ts = ['10.60.0.0/16']
+        source_nat = true
+        {connection}"
+    );
+    let document = Document::parse(&running, directory.path()).unwrap();
+    let settings = document.settings().iter().map(|(name, setting)| holdfast_api::Setting {
+        name: name.clone(),
+        rank: setting.rank(),
+        text: Some(text_of(setting).to_owned()),
+    });
+    let settings = holdfast_api::Settings { settings: settings.collect(), ..Default::default() };
+
+    let mut status = samples::status();
+    status.cluster.as_mut().unwrap().level = level;
+    let answers =
+        vec![ResponseKind::Status(Box::new(status)), ResponseKind::Settings(Box::new(settings))];
+    let ran = against_each(answers, &["config", "check", &file]);
+    assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.stderr);
+    ran
+}
+
+#[test]
+fn config_check_warns_of_a_cluster_below_the_floor() {
+    let warns = |level| checked_at_level(level, "").out.contains(&format!("feature level {level}"));
+    assert_eq!([FLOOR - 1, FLOOR, LEVEL].map(warns), [true, false, false]);
+}
+
+#[test]
+fn config_check_announces_the_end_of_nat_bypass_unless_rules_apply_both_ways() {
+    let announces = |level, both_ways| {
+        let rules = format!("allow = ['0.0.0.0/0']\nallow_both_ways = {both_ways}");
+        checked_at_level(level, &rules).out.contains("[allow_nat_bypass]")
+    };
+    assert!(announces(FLOOR, false));
+    assert!(!announces(FLOOR, true));
+    assert!(!announces(LEVEL, false), "the upgrade is final");
 }
 
 #[test]
