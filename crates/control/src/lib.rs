@@ -19,6 +19,10 @@
 //! * A revoked token changes nothing. Only an owner that holds its lease judges a token, and it does
 //!   so again when a standby's change of the configuration arrives.
 //!
+//! The member sends two requests itself, because they must not follow these rules. A revocation goes to
+//! the Raft leader even without an owner, and only the member's own log confirms it. A RADIUS
+//! Disconnect-Request is repeated to each new owner until one answers.
+//!
 //! This crate does no I/O. The shell (the daemon or the simulator) has the sockets, shares its time
 //! between the kinds of [`Access`], and writes the audit log. It has no stable API.
 #![forbid(unsafe_code)]
