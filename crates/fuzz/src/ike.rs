@@ -362,7 +362,7 @@ fn initiate_exchange(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
         (2, Some(child)) => ike.delete_child(now, child),
         (3, _) => ike.rekey_ike(now, spi),
         (4, _) => ike.delete_ike(now, spi),
-        (5, _) => ike.synchronise(now, spi, place as u64),
+        (5, _) => ike.synchronise(now, spi, place as u64).map(drop),
         (6, _) => ike.reestablish(now, spi),
         _ => ike.check_liveness(now, spi),
     };

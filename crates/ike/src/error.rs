@@ -16,11 +16,6 @@ pub enum IkeError {
     /// The SA is already being rekeyed or closed.
     #[error("the SA is already being rekeyed or closed")]
     Busy,
-    /// The peer did not negotiate counter synchronisation (RFC 6311).
-    #[error(
-        "the message IDs and sequence numbers of IKE SA {0} cannot be synchronised with the peer, because the peer did not negotiate RFC 6311 support"
-    )]
-    CannotSync(IkeSpi),
     /// An IKE SA cannot be initiated, for the given reason.
     #[error("cannot initiate an IKE SA: {0}")]
     CannotBegin(&'static str),

@@ -3,8 +3,8 @@
 //!
 //! The responder supports pre-shared keys, certificates and EAP. It rekeys and deletes the SAs that
 //! it established, and runs dead peer detection (DPD) on them. After a failover, the new instance
-//! can synchronise counters with the peer (RFC 6311), or initiate a new IKE SA to replace an
-//! inherited one. The crate also initiates IKE SAs at the caller's request, one attempt at a time.
+//! can initiate a new IKE SA to replace an inherited one. The crate also initiates IKE SAs at the
+//! caller's request, one attempt at a time.
 //!
 //! The crate has no socket, clock or source of randomness: datagrams, timestamps and a seed are
 //! passed in as arguments. It never touches ESP packets, and only produces the

@@ -198,9 +198,6 @@ impl Child {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     CloseIke,
-    /// A queued request for an RFC 6311 synchronization, with the number of ESP sequence numbers
-    /// that the peer is asked to skip.
-    Synchronise(u64),
     CloseChild(Spi),
     RekeyChild(Spi),
     RekeyIke,

@@ -6,6 +6,7 @@
 
 pub mod certificates;
 mod client;
+mod counter_sync;
 mod forge;
 pub(crate) mod mutation;
 mod pair;

@@ -79,8 +79,6 @@ pub struct IkeCounters {
     pub established: u64,
     /// The number of IKE SAs that the gateway has started to initiate.
     pub begun: u64,
-    /// Counter synchronisation requests of ours that the peer answered (RFC 6311).
-    pub synchronised: u64,
     /// Child SAs rekeyed, by either side.
     pub child_rekeys: u64,
     /// IKE SAs rekeyed, by either side.

@@ -160,42 +160,4 @@ impl Ike {
         }
         self.update(now, spi, |sa, cx| sa.enforce(cx, verdict));
     }
-
-    /// Asks the peer to advance the sequence numbers of each Child SA by `delta` after a failover.
-    /// Message IDs are synchronized too if that was negotiated. Call this at most once per
-    /// failover. The result is reported as [`Outcome::Synchronised`](crate::Outcome::Synchronised).
-    ///
-    /// A Message ID synchronization makes the peer abandon its outstanding request (RFC 6311
-    /// section 9). If that request created an SA here, the peer would never learn of the SA. Our
-    /// Message IDs are exact anyway, so they are not synchronized while the peer may be waiting for
-    /// such a response. The peer then retransmits its request and gets the response.
-    ///
-    /// [`Ike::restore`] restarts a synchronization that the previous owner left unanswered, because
-    /// the peer may have processed it or may still do so. This call replaces that restarted
-    /// request.
-    ///
-    /// # Errors
-    /// * [`IkeError::NoIkeSa`] if the IKE SA does not exist.
-    /// * [`IkeError::Busy`] if it is being replaced or closed.
-    /// * [`IkeError::CannotSync`] if the peer did not negotiate replay counter synchronization, or
-    ///   if Child SAs with and without ESN are mixed. Message IDs are still synchronized if that
-    ///   was negotiated, unless the peer may be waiting for a new SA.
-    pub fn synchronise(&mut self, now: Nanos, spi: IkeSpi, delta: u64) -> Result<(), IkeError> {
-        let sa = self.sas.by_spi.get(&spi).ok_or(IkeError::NoIkeSa(spi))?;
-        let counters = sa.delta_data(delta).is_some();
-        if sa.phase != Phase::Established {
-            return Err(IkeError::Busy);
-        }
-        if sa.synchronising() {
-            // No other request may be sent until a synchronization is answered, because the peer
-            // may expect a different Message ID. The new request therefore replaces the old one.
-            self.update(now, spi, |sa, cx| {
-                sa.request_sync(cx, sa.delta_data(delta));
-                cx.out.step.dirty.insert(spi);
-            });
-        } else if counters || sa.sync.support().message_id && !sa.window.made_sa_last() {
-            self.update(now, spi, |sa, cx| sa.add_task(cx, Task::Synchronise(delta)));
-        }
-        if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }
-    }
 }

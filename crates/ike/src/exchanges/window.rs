@@ -403,7 +403,6 @@ impl IkeSa {
                     let delete = Chain::single(PayloadType::DELETE, Delete::Ike.emit());
                     self.send_request(cx, INFORMATIONAL, &delete, Pending::CloseIke);
                 }
-                Task::Synchronise(delta) => self.start_sync(cx, delta),
                 Task::CloseChild(spi) => self.close_children(cx, spi),
                 Task::RekeyChild(spi) => self.start_child_rekey(cx, spi),
                 Task::RekeyIke => self.start_ike_rekey(cx),

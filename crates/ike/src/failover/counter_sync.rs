@@ -1,11 +1,7 @@
-//! Counter synchronization after a failover (RFC 6311), both as the cluster and as the peer of a
-//! cluster.
+//! Counter synchronization (RFC 6311), as the peer of a cluster that has failed over.
 //!
-//! Holdfast's Message IDs are exact after every failover, because nothing is sent before it is
-//! committed. An outstanding synchronization is committed too, and a new owner restarts it. The
-//! Message ID exchange is still used if it was negotiated, because it also carries the delta by
-//! which the peer advances its ESP sequence numbers past the range that the failover made
-//! ambiguous.
+//! Holdfast begins no synchronization, because a new owner has the exact Message IDs and sequence
+//! numbers. It only completes a request that an earlier release has recorded and left unanswered.
 
 use holdfast_ipsec::Spi;
 use rand_core::Rng;
@@ -137,41 +133,16 @@ impl IkeSa {
     /// Returns whether the Child SAs use extended sequence numbers (ESN). Returns `None` if there
     /// are no Child SAs, or if they are mixed, because one delta cannot serve both kinds (RFC 6311
     /// section 6.4).
-    fn uniform_esn(&self) -> Option<bool> {
+    pub(crate) fn uniform_esn(&self) -> Option<bool> {
         let mut widths = self.children.values().map(|child| child.parameters.esn);
         let first = widths.next()?;
         widths.all(|esn| esn == first).then_some(first)
-    }
-
-    /// Encodes `delta`, the number of ESP sequence numbers to skip, for an
-    /// IPSEC_REPLAY_COUNTER_SYNC notification (RFC 6311). Returns `None` if this IKE SA cannot use
-    /// it.
-    pub(crate) fn delta_data(&self, delta: u64) -> Option<Vec<u8>> {
-        let esn = self.sync.support.replay_counter.then(|| self.uniform_esn()).flatten()?;
-        match (esn, u32::try_from(delta)) {
-            (true, _) => Some(delta.to_be_bytes().to_vec()),
-            (false, Ok(delta)) => Some(delta.to_be_bytes().to_vec()),
-            (false, Err(_)) => None,
-        }
     }
 
     /// Returns the highest IKE Message ID seen in a request from the peer, including those proposed
     /// in earlier RFC 6311 synchronizations.
     fn highest_seen(&self) -> Option<u32> {
         self.window.expected_request().checked_sub(1).max(self.sync.last_proposed)
-    }
-
-    /// Sends an RFC 6311 counter synchronization request. No other request may be outstanding.
-    pub(crate) fn start_sync(&mut self, cx: &mut SaContext<'_>, delta: u64) {
-        let data = self.delta_data(delta);
-        if self.sync.support.message_id && !self.window.made_sa_last() {
-            self.request_sync(cx, data);
-        } else if let Some(data) = data {
-            // Without Message ID synchronization, this is an ordinary request (RFC 6311 section 5,
-            // case 2).
-            let chain = Chain::of(&Notify::new(NotifyType::IPSEC_REPLAY_COUNTER_SYNC, &data));
-            self.send_request(cx, INFORMATIONAL, &chain, Pending::CounterSync);
-        }
     }
 
     /// Sends an RFC 6311 synchronization request with Message ID zero. The Message ID that it
@@ -256,7 +227,6 @@ impl IkeSa {
             }
         }
         self.recovery.forget_skipped_ids();
-        out.counters.synchronised += 1;
         let counters = delta.is_some();
         out.outcomes.push_back(Outcome::Synchronised { ike: self.local_spi, counters });
     }

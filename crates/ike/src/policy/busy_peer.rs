@@ -51,7 +51,7 @@ impl IkeSa {
     }
 
     pub(crate) fn is_task_held(&self, task: Task) -> bool {
-        self.is_holding() && !matches!(task, Task::CloseIke | Task::Synchronise(_) | Task::Liveness)
+        self.is_holding() && !matches!(task, Task::CloseIke | Task::Liveness)
     }
 
     /// Returns whether ESP from `remote` is probably a straggler from before the peer's move.

@@ -152,8 +152,7 @@ pub enum TakeoverPolicy {
     /// the failed node may have accepted, and rekey idle Child SAs later.
     #[default]
     Renew,
-    /// After a failover, ask the peer to skip the ESP sequence numbers that the failed node may
-    /// have accepted (RFC 6311). Falls back to rekeying if the peer does not support that.
+    /// As [`Self::Renew`], and also answer the peer's requests to synchronize counters (RFC 6311).
     Sync,
     /// Leave the rekey to the peer. That is done only for a peer that refuses ours, so a connection
     /// with this policy is treated as with [`Self::Renew`].

@@ -2,7 +2,7 @@
 
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{IkeError, Outcome, Refusal, SyncSupport, TakeoverPolicy};
+use crate::{Outcome, Refusal, SyncSupport, TakeoverPolicy};
 
 fn pair(seed: u64, asserted: SyncSupport) -> Pair {
     let mut ours = config();
@@ -172,7 +172,7 @@ fn message_ids_are_not_synced_while_the_peer_may_await_a_rekey_response() {
         let theirs = rekey_without_answer(&mut pair);
         pair.take_over();
         let begun = pair.gateway.synchronise(pair.now, sa, 7);
-        assert_eq!(begun.is_ok(), support.replay_counter);
+        assert_eq!(begun, Ok(support.replay_counter));
         pair.run_ms(5_000);
         let asked = pair.sent[sent..].iter().filter(|(ours, d)| !ours && d.payload[18] == 36);
         let ids: std::collections::BTreeSet<_> = asked.map(|(_, d)| &d.payload[20..24]).collect();
@@ -326,10 +326,10 @@ fn replay_counter_sync_without_message_id_sync_is_an_ordinary_request() {
 }
 
 #[test]
-fn sync_without_replay_counter_support_returns_an_error_but_still_syncs_message_ids() {
+fn sync_without_replay_counter_support_still_syncs_message_ids() {
     let mut pair = pair(57, SyncSupport { message_id: true, replay_counter: false });
     let sa = the_ike_sa(&pair);
-    assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Err(IkeError::CannotSync(sa)));
+    assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Ok(false));
     pair.run_ms(500);
     let synchronised = Outcome::Synchronised { ike: sa, counters: false };
     assert_eq!(pair.gateway.poll_outcome(), Some(synchronised));
@@ -341,7 +341,7 @@ fn sync_without_replay_counter_support_returns_an_error_but_still_syncs_message_
 fn no_sync_request_is_sent_to_a_peer_without_rfc_6311_support() {
     let mut pair = pair(58, SyncSupport::NONE);
     let (sa, sent) = (the_ike_sa(&pair), pair.sent.len());
-    assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Err(IkeError::CannotSync(sa)));
+    assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Ok(false));
     pair.run_ms(500);
     assert_eq!(pair.sent.len(), sent);
 }

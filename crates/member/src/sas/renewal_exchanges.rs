@@ -77,7 +77,7 @@ impl Renewals {
 }
 
 impl Member {
-    /// Starts the SA rekeys, synchronizations and re-establishments that are due after a failover.
+    /// Starts the SA rekeys and re-establishments that are due after a failover.
     pub(crate) fn begin_renewals(&mut self, now: Nanos) {
         if !(self.sas.renewals.wants_round(now) && self.cx.budget.admit(Walk::Renewals)) {
             return;
