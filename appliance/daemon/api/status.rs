@@ -29,8 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Context<'a> {
     /// The member's parsed configuration.
     pub config: &'a Config,
-    /// The time at which the daemon builds its API response to an operator's request.
-    pub now: Nanos,
     /// The converter from monotonic time to Unix time.
     pub calendar: UnixTimeConverter,
     /// The daemon's start time, in Unix milliseconds.
@@ -171,42 +169,17 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         () if !reply.problems.is_empty() => Health::Degraded,
         () => Health::Ok,
     };
-    let left = reply.lease_until.map_or(0, |until| until.since(context.now));
     api::Status {
         version: env!("HOLDFAST_VERSION").to_owned(),
         health: health.into(),
         problems: reply.problems,
         notices: reply.notices,
         failed_requests: context.failed_requests.clone(),
-        crls: reply.crls,
-        shard: reply.shard,
-        connections: reply.connections as u64,
-        connections_unresolved: reply.connections_unresolved as u64,
-        nat_ports: reply.nat_ports,
-        nat_ports_free: reply.nat_ports_free,
-        routing: reply.routing,
-        users: reply.users as u64,
-        common_address: reply.common.to_string(),
-        further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
-        floating_addresses: reply.floating.iter().map(ToString::to_string).collect(),
-        member_address: reply.member_address.map(|it| it.to_string()).unwrap_or_default(),
-        inside_address: reply.inside.to_string(),
-        role: reply.role.into(),
-        lease_left_us: left / 1_000,
         cluster: Some(cluster(reply.cluster, context)),
-        ike_sas: u32::try_from(reply.ike_sas).unwrap_or(u32::MAX),
-        child_sas: reply.child_sas,
-        child_sas_total: reply.child_sas_total as u64,
-        child_sas_ready: reply.child_sas_ready as u64,
-        child_sas_exempt: reply.child_sas_exempt as u64,
-        replay_wait_us: reply.replay_wait_us,
-        replay_wait_longest_us: reply.replay_wait_longest_us,
         targets: reply.targets.into_iter().map(target).collect(),
         drops: drops(context),
         now_unix_ms: clock::unix_ms(),
         started_unix_ms: context.started_unix_ms,
-        outside_up: reply.outside_up,
-        inside_up: reply.inside_up,
         aead: Level::chosen().name().to_owned(),
         disk_writes: context.disk.writes(),
         disk_writes_us: context.disk.writes_us(),
@@ -216,6 +189,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         disconnects_acknowledged: context.disconnects[0],
         disconnects_refused: context.disconnects[1],
         disconnects_dropped: context.disconnects[2],
+        ..reply.facts
     }
 }
 

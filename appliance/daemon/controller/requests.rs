@@ -232,7 +232,6 @@ impl Controller {
         let ca_expiry = transport.credentials().ca_expiry(now_unix_ms);
         Context {
             config: &self.parts.config,
-            now,
             calendar: self.unix_time,
             started_unix_ms: self.started_unix_ms,
             refusals: self.refusals(),

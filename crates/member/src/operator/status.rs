@@ -18,36 +18,19 @@ use crate::succession::latency::LATENCY_ADVICE;
 use crate::succession::membership::member_change;
 use crate::succession::messages::Fitness;
 use crate::targets::announcements::NoticeState;
-use holdfast_api::{ChildSa, Problem, Role};
+use holdfast_api::{Problem, Role};
 use holdfast_cluster::{ChangeMetadata, Incarnation, MemberId, Owner};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Role as RaftRole;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 /// The overall status, as seen by one member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusReply {
-    /// The ID of the cluster member that produced this status.
-    pub member: MemberId,
-    /// The member's role in the cluster, such as owner or standby.
-    pub role: Role,
-    /// The end of the member's ownership lease; `None` if it has no lease.
-    pub lease_until: Option<Nanos>,
-    /// The primary common address.
-    pub common: Ipv4Addr,
-    /// The cluster's additional common addresses (VIPs).
-    pub further_commons: Vec<IpAddr>,
-    /// The cluster's floating address on the inside network, to which targets send replies.
-    pub inside: Ipv4Addr,
-    /// Every address that has to follow the owner.
-    pub floating: Vec<IpAddr>,
-    /// This member's own address on the outside network.
-    pub member_address: Option<Ipv4Addr>,
-    /// Whether the outside port has a link.
-    pub outside_up: bool,
-    /// Whether the inside port has a link.
-    pub inside_up: bool,
+    /// The part of the API's message that the member can fill in alone. The daemon adds its own
+    /// facts and the other fields of this reply.
+    pub facts: holdfast_api::Status,
     /// The problems that `holdfast status` reports, worst first.
     pub problems: Vec<Problem>,
     /// The notices of `holdfast status`, such as the outages of peers. They do not affect the cluster's
@@ -55,36 +38,6 @@ pub struct StatusReply {
     pub notices: Vec<Problem>,
     /// The status of Raft replication and of the cluster's members.
     pub cluster: ClusterStatusReply,
-    /// The state of each downloaded CRL.
-    pub crls: Vec<holdfast_api::Crl>,
-    /// The number of configured IKE connections.
-    pub connections: usize,
-    /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
-    pub connections_unresolved: usize,
-    /// The number of ports of all NAT addresses; 0 if NAT is not in use.
-    pub nat_ports: u64,
-    /// The number of NAT ports that no peer has.
-    pub nat_ports_free: u64,
-    /// The totals of BGP, if it is configured.
-    pub routing: Option<holdfast_api::RoutingStatus>,
-    /// The number of configured local users.
-    pub users: usize,
-    /// The shard that this member belongs to; `None` without shards, and on a witness.
-    pub shard: Option<holdfast_api::ShardStatus>,
-    /// The number of IKE SAs in the cluster.
-    pub ike_sas: usize,
-    /// The Child SAs, at most [`crate::limits::STATUS_CHILDREN_MAX`] of them.
-    pub child_sas: Vec<ChildSa>,
-    /// The number of Child SAs in the cluster.
-    pub child_sas_total: usize,
-    /// The number of Child SAs that a standby could take over in a failover.
-    pub child_sas_ready: usize,
-    /// The number of Child SAs whose packets do not wait for a majority (`replay_sync = false`).
-    pub child_sas_exempt: usize,
-    /// The time that a majority takes to confirm inbound sequence numbers. Only the owner knows it.
-    pub replay_wait_us: Option<u64>,
-    /// The longest such wait in the last one to two minutes.
-    pub replay_wait_longest_us: Option<u64>,
     /// The status of each load-balancing target (backend).
     pub targets: Vec<TargetReply>,
 }
@@ -191,47 +144,51 @@ impl Member {
             self.cx.config.traffic.as_ref().and_then(|it| it.own.v4_on(Side::Outside));
         let (nat_ports, nat_ports_free) = self.tables.nat.port_counts(state);
         let tied = self.networks.tied_problem(&self.cx).map_or(0, |(_, count)| count);
-        StatusReply {
-            member: self.cx.config.id,
-            role: role(&self.cx, &self.succession, now),
-            lease_until: self.cx.replica.lease_until(now).filter(|_| self.cx.is_owner()),
-            common: self.cx.config.address(Side::Outside),
-            further_commons: addresses
-                .into_iter()
-                .flat_map(|own| own.commons().skip(1).filter(|it| !own.is_of_own_shard(*it)))
-                .filter(|it| Some(*it) != member_address.map(IpAddr::V4))
-                .collect(),
-            floating: self.succession.floating_addresses(&self.cx),
-            member_address,
-            inside: self.cx.config.address(Side::Inside),
+        let lease_until = self.cx.replica.lease_until(now).filter(|_| self.cx.is_owner());
+        let further_commons = addresses
+            .into_iter()
+            .flat_map(|own| own.commons().skip(1).filter(|it| !own.is_of_own_shard(*it)))
+            .filter(|it| Some(*it) != member_address.map(IpAddr::V4));
+        let floating = self.succession.floating_addresses(&self.cx);
+        let users = self.cx.config.traffic.as_ref().map_or(0, |traffic| traffic.ike.users.len());
+        let ready = if readiness.ready { state.children().len().saturating_sub(tied) } else { 0 };
+
+        let facts = holdfast_api::Status {
+            role: role(&self.cx, &self.succession, now).into(),
+            lease_left_us: lease_until.map_or(0, |until| until.since(now)) / 1_000,
+            common_address: self.cx.config.address(Side::Outside).to_string(),
+            further_common_addresses: further_commons.map(|it| it.to_string()).collect(),
+            floating_addresses: floating.iter().map(ToString::to_string).collect(),
+            member_address: member_address.map(|it| it.to_string()).unwrap_or_default(),
+            inside_address: self.cx.config.address(Side::Inside).to_string(),
             outside_up: self.succession.is_port_up(Side::Outside),
             inside_up: self.succession.is_port_up(Side::Inside),
-            problems: self.problems(now),
-            notices: self.notices(now),
-            cluster: self.cluster_status(now),
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
-            connections: self.cx.config.connections().len(),
-            connections_unresolved: self.initiator.unresolved_count(&self.cx),
+            connections: self.cx.config.connections().len() as u64,
+            connections_unresolved: self.initiator.unresolved_count(&self.cx) as u64,
             nat_ports,
             nat_ports_free,
             routing: self.routing_status(),
-            users: self.cx.config.traffic.as_ref().map_or(0, |traffic| traffic.ike.users.len()),
+            users: users as u64,
             shard: crate::shards::status(&self.cx),
-            ike_sas: state.ike_sas().len(),
+            ike_sas: u32::try_from(state.ike_sas().len()).unwrap_or(u32::MAX),
             child_sas: state
                 .children()
                 .take(limits::STATUS_CHILDREN_MAX)
                 .map(|child| child_sa(&self.cx, &self.sas, child, &readiness))
                 .collect(),
-            child_sas_total: state.children().len(),
-            child_sas_exempt: state.exempt_children(),
+            child_sas_total: state.children().len() as u64,
+            child_sas_exempt: state.exempt_children() as u64,
+            child_sas_ready: ready as u64,
             replay_wait_us: self.marks.wait_us(&self.cx),
             replay_wait_longest_us: self.marks.longest_wait_us(&self.cx),
-            child_sas_ready: if readiness.ready {
-                state.children().len().saturating_sub(tied)
-            } else {
-                0
-            },
+            ..holdfast_api::Status::default()
+        };
+        StatusReply {
+            facts,
+            problems: self.problems(now),
+            notices: self.notices(now),
+            cluster: self.cluster_status(now),
             targets: self.target_replies(now),
         }
     }

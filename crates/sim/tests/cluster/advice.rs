@@ -220,7 +220,7 @@ fn reconnecting_the_listed_peer_cures_a_failed_rekey() {
     run_until_replaced(&mut world, ONE);
     let at = owner(&world);
     let advice = Advice::of(&mut world, at, "rekey_failed", "`holdfast sa list`");
-    assert_eq!(status(&mut world, at).child_sas[0].continuity, "failed");
+    assert_eq!(status(&mut world, at).facts.child_sas[0].continuity, "failed");
     let now = world.now();
     world.peers_mut()[0].forget();
     world.peers_mut()[0].connect(now);

@@ -187,7 +187,7 @@ fn unchanged_or_failed_crl_download_keeps_the_last_crl_also_after_a_cluster_rest
 
     restart_all(&mut world);
     for id in MEMBERS {
-        assert_eq!(status(&mut world, id).crls[0].revoked, 2, "member {id}");
+        assert_eq!(status(&mut world, id).facts.crls[0].revoked, 2, "member {id}");
     }
     serve(&mut world, Err("no route"));
     let second = owner(&world);
@@ -243,7 +243,7 @@ fn advice_for_a_pending_and_for_a_failed_download_cures_them() {
     world.run_for_ms(2_000);
     let at = owner(&world);
     let pending = Advice::of(&mut world, at, "crl_not_downloaded", "`holdfast crl list`");
-    assert!(status(&mut world, at).crls[0].in_progress);
+    assert!(status(&mut world, at).facts.crls[0].in_progress);
     serve(&mut world, Err("no route"));
     let failed = Advice::of(&mut world, at, "crl_update_failed", "`holdfast crl refresh`");
     refresh(&mut world, Ok(&crl(1, 2..4)));

@@ -90,7 +90,7 @@ fn replay_sync_can_be_changed_on_a_running_tunnel() {
         world.run_for_ms(20);
         let before = held(&world);
         world.run_for_ms(20);
-        assert_eq!(status(&mut world, first).child_sas_exempt, exempt);
+        assert_eq!(status(&mut world, first).facts.child_sas_exempt, exempt);
         assert_eq!(held(&world) == before, exempt == 1);
     }
     assert_resumes_after_crash(&mut world, 60);
@@ -117,7 +117,7 @@ fn switchover_of_an_exempt_sa_needs_no_rekey_and_the_exemption_returns() {
     world.run_for_ms(100);
     send(&mut world, None, 50);
     assert_eq!(world.peers()[0].unanswered_since(start), 0);
-    assert_eq!(status(&mut world, first).child_sas_exempt, 1);
+    assert_eq!(status(&mut world, first).facts.child_sas_exempt, 1);
     assert_same_sas_and_no_replay(&mut world);
 }
 
@@ -130,7 +130,7 @@ fn one_or_two_members_never_wait_and_exempt_nothing() {
         world.run_for_ms(200);
         let reply = status(&mut world, first);
         assert_eq!(
-            (held(&world), reply.replay_wait_us, reply.child_sas_exempt),
+            (held(&world), reply.facts.replay_wait_us, reply.facts.child_sas_exempt),
             (before, Some(0), 0)
         );
     }
@@ -167,7 +167,7 @@ fn no_packet_is_lost_while_both_followers_stop_for_100_ms() {
     send(&mut world, None, 50);
     assert!(world.peers()[0].longest_silence_ms(start, world.now()) >= 99);
     let first = owner(&world);
-    assert!(status(&mut world, first).replay_wait_longest_us >= Some(99_000));
+    assert!(status(&mut world, first).facts.replay_wait_longest_us >= Some(99_000));
     assert_eq!(world.peers()[0].unanswered_since(start), 0);
 }
 
@@ -179,7 +179,7 @@ fn status_shows_a_long_wait_and_suggests_the_exemption() {
     send(&mut world, None, 7_000);
     let first = owner(&world);
     let reply = status(&mut world, first);
-    assert!((30_000..40_000).contains(&reply.replay_wait_us.unwrap()), "{reply:?}");
+    assert!((30_000..40_000).contains(&reply.facts.replay_wait_us.unwrap()), "{reply:?}");
     assert!(reply.notices.iter().any(|it| it.next_action.contains("replay_sync = false")));
     settings::change(&mut world, first, settings::edit("replay.sync", Some("false")));
     world.run_for_ms(1_000);
@@ -215,7 +215,7 @@ fn every_member_reports_the_mark_as_the_inbound_horizon() {
     send(&mut world, None, 300);
     for id in (1..=3).map(MemberId) {
         assert_eq!(
-            status(&mut world, id).child_sas[0].inbound_horizon,
+            status(&mut world, id).facts.child_sas[0].inbound_horizon,
             world.peers()[0].requests()
         );
     }

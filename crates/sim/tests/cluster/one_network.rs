@@ -34,7 +34,9 @@ fn run(world: &mut World, hooks: [Hook; 3], ms: u64) {
             }
             let report = match hook {
                 Works if world.owner() == Some(id) => {
-                    let StatusReply { floating, cluster, .. } = status(world, id);
+                    let StatusReply { facts, cluster, .. } = status(world, id);
+                    let floating: Vec<std::net::IpAddr> =
+                        facts.floating_addresses.iter().map(|it| it.parse().unwrap()).collect();
                     if floating == [FLOATING] {
                         site(world).holder = Some(id);
                     }
@@ -259,7 +261,10 @@ fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_
             assert!(reply.notices[0].what.contains("which does not float"));
         } else {
             assert_problem(&mut world, "192.0.2.201, which does not float");
-            assert_eq!((reply.child_sas_ready, reply.child_sas[0].takeover_ready), (0, false));
+            assert_eq!(
+                (reply.facts.child_sas_ready, reply.facts.child_sas[0].takeover_ready),
+                (0, false)
+            );
         }
 
         let child_sa = world.peers()[0].sending();

@@ -114,18 +114,18 @@ fn status_reports_the_owner_readiness_and_next_actions() {
     let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::STATUS) else {
         panic!()
     };
-    assert_eq!(status.role, Role::Owner);
+    assert_eq!(status.facts.role(), Role::Owner);
     assert_eq!(status.problems, []);
     assert_eq!(status.cluster.owner.map(|owner| owner.member), Some(first));
-    assert_eq!((status.ike_sas, status.child_sas.len()), (1, 1));
-    assert!(status.child_sas[0].takeover_ready, "{:?}", status.child_sas[0]);
+    assert_eq!((status.facts.ike_sas, status.facts.child_sas.len()), (1, 1));
+    assert!(status.facts.child_sas[0].takeover_ready, "{:?}", status.facts.child_sas[0]);
 
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != first).unwrap();
     let OperatorReply::Status(there) = ask(&mut world, standby, OperatorRequest::STATUS) else {
         panic!()
     };
-    assert_eq!(there.role, Role::Standby);
-    assert_eq!(there.child_sas.len(), 1);
+    assert_eq!(there.facts.role(), Role::Standby);
+    assert_eq!(there.facts.child_sas.len(), 1);
     assert!(there.targets.iter().all(|target| target.up), "a standby knows its neighbours");
 
     world.kill(standby);
@@ -136,7 +136,7 @@ fn status_reports_the_owner_readiness_and_next_actions() {
     };
     assert_eq!(status.problems.len(), 3, "{:?}", status.problems);
     assert!(status.problems.iter().all(|problem| !problem.next_action.is_empty()));
-    assert!(!status.child_sas[0].takeover_ready, "two members would be one after a failure");
+    assert!(!status.facts.child_sas[0].takeover_ready, "two members would be one after a failure");
     assert_invariants(&mut world);
 }
 

@@ -121,7 +121,7 @@ fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() 
     assert_eq!(dns_problems(&mut world), [silent]);
     let at = owner(&world);
     let reply = status(&mut world, at);
-    assert_eq!((reply.connections, reply.connections_unresolved), (2, 1));
+    assert_eq!((reply.facts.connections, reply.facts.connections_unresolved), (2, 1));
     let started = world.now();
     for count in 2..5 {
         await_lookup(&mut world, count);

@@ -46,7 +46,7 @@ fn cluster_of_one_is_ok_and_says_that_it_has_no_redundancy() {
     let mut world = healthy(Setup { members: 1, ..Setup::default() });
     let reply = status(&mut world, ONE);
     assert!(reply.notices.iter().any(|it| it.what.contains("no redundancy")), "{reply:?}");
-    assert_eq!((reply.child_sas_ready, stoppable(&mut world, ONE)), (0, vec![ONE]));
+    assert_eq!((reply.facts.child_sas_ready, stoppable(&mut world, ONE)), (0, vec![ONE]));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn two_members_are_degraded_and_promise_no_failover() {
         let [problem] = &reply.problems[..] else { panic!("{:?}", reply.problems) };
         assert!(problem.what.contains("an automatic failover is not"), "{problem:?}");
         assert!(["cluster promote", "witness"].iter().all(|fix| problem.next_action.contains(fix)));
-        assert_eq!(reply.child_sas_ready, 0);
+        assert_eq!(reply.facts.child_sas_ready, 0);
         assert!(reply.cluster.members.iter().all(|member| !member.is_successor));
     }
 }
@@ -74,7 +74,7 @@ fn standbys_that_cannot_reach_each_other_are_not_ready() {
         assert_reported(&mut world, &[ONE, TWO], reason);
         assert_reported(&mut world, &[THREE], "no standby is ready to take over");
         for id in [ONE, TWO, THREE] {
-            assert_eq!(status(&mut world, id).child_sas_ready, 0);
+            assert_eq!(status(&mut world, id).facts.child_sas_ready, 0);
             assert_eq!(stoppable(&mut world, id), [TWO, THREE]);
         }
         world.heal();

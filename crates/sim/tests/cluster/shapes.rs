@@ -75,7 +75,7 @@ fn witness_reports_its_role_and_a_handover_to_it_is_refused() {
     let OperatorReply::Status(status) = ask(&mut world, WITNESS, OperatorRequest::STATUS) else {
         panic!("a status");
     };
-    assert_eq!(status.role, Role::Witness);
+    assert_eq!(status.facts.role(), Role::Witness);
     assert_eq!(status.problems, []);
     let before = owner(&world);
     let request = OperatorRequest::handover(Some(WITNESS));
@@ -97,6 +97,6 @@ fn sa_is_not_failover_ready_while_only_the_owner_and_the_witness_run() {
     let OperatorReply::Status(status) = ask(&mut world, before, OperatorRequest::STATUS) else {
         panic!("a status");
     };
-    let sa = &status.child_sas[0];
+    let sa = &status.facts.child_sas[0];
     assert!(!sa.takeover_ready, "{sa:?}");
 }

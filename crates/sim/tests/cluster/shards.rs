@@ -169,7 +169,7 @@ fn new_peer_with_a_dns_name_is_forwarded_to_the_shard_of_its_connection() {
     world.input(at, Input::NameResolved { name: NAME.to_owned(), outcome: Ok(vec![peer.into()]) });
     world.run_for_ms(1_010);
     let request = [&[1; 8][..], &[0; 8], &[0, 0x20, 34, 0x08, 0, 0, 0, 0, 0, 0, 0, 28]].concat();
-    let common = status(&mut world, at).common;
+    let common = status(&mut world, at).facts.common_address.parse().unwrap();
     world.send_from_router(1, &frame::udp_packet(peer, 500, common, 500, &request));
     world.run_for_ms(2);
     assert_eq!(world.take_forwarded(), [0, 1]);
@@ -179,7 +179,7 @@ fn new_peer_with_a_dns_name_is_forwarded_to_the_shard_of_its_connection() {
 fn cluster_becomes_shard_0_and_accepts_a_second_shard_only_after_rekeying_its_old_sas() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let (first, second_shard) = (owner(&world), edit("shards.outside", Some("2")));
-    assert_eq!(status(&mut world, first).shard, None);
+    assert_eq!(status(&mut world, first).facts.shard, None);
     assert_refused(&mut world, &second_shard, "first add [shards] with one shard");
     world.peers_mut()[1].set_ignoring_requests(true);
     for id in MEMBERS.into_iter().filter(|id| *id != first).chain([first]) {
@@ -192,19 +192,19 @@ fn cluster_becomes_shard_0_and_accepts_a_second_shard_only_after_rekeying_its_ol
     }
     let at = owner(&world);
     assert_serves(&mut world);
-    assert_ne!(status(&mut world, at).shard.unwrap().old_sas, 0);
+    assert_ne!(status(&mut world, at).facts.shard.unwrap().old_sas, 0);
     assert_refused(&mut world, &second_shard, "must still be rekeyed");
     world.peers_mut()[1].set_ignoring_requests(false);
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(20_000)));
     let is_rekeyed = |_| {
         world.run_for_ms(100);
-        status(&mut world, at).shard.unwrap().old_sas == 0
+        status(&mut world, at).facts.shard.unwrap().old_sas == 0
     };
     assert!((0..100).any(is_rekeyed));
     assert_accepted(&mut world, second_shard);
     world.run_for_ms(10);
-    assert_eq!(status(&mut world, at).shard.unwrap().count, 2);
+    assert_eq!(status(&mut world, at).facts.shard.unwrap().count, 2);
     assert_serves(&mut world);
     assert_invariants(&mut world);
 }

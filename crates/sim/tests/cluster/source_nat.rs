@@ -260,7 +260,7 @@ fn peer_at_its_share_of_nat_ports_is_reported_and_leaves_ports_for_others() {
     assert_eq!(send(&mut world, &[1, 2]).len(), 2 * 64);
     let status = status(&mut world, MemberId(1));
     assert!(status.notices.iter().any(|it| it.what.contains("NAT ports")), "{status:?}");
-    assert_eq!((status.problems, status.nat_ports), (vec![], 512));
+    assert_eq!((status.problems, status.facts.nat_ports), (vec![], 512));
     assert_eq!(count(&world, |it| matches!(it, MemberEvent::NatPortsExhausted { .. })), 1);
     assert_invariants(&mut world);
 }
@@ -308,7 +308,7 @@ fn nat_ports_of_a_departed_peer_go_to_a_waiting_peer_only_after_the_quarantine()
     world.run_for_ms(800);
     assert_eq!((world.broken_nat_flows(&first), world.nat_flows(left)), (64, Flows::new()));
     assert!(problems(&mut world, MemberId(1)).iter().any(|(_, fix)| fix.contains("nat.addresses")));
-    assert_eq!(status(&mut world, MemberId(1)).nat_ports_free, 0);
+    assert_eq!(status(&mut world, MemberId(1)).facts.nat_ports_free, 0);
     world.run_for_ms(1_500);
     assert!(send(&mut world, &[1]).keys().eq(first.keys()));
     assert_invariants(&mut world);

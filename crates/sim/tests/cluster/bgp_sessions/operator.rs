@@ -59,7 +59,8 @@ fn bgp_faults_of_peers_are_notices_and_those_of_inside_neighbors_are_problems() 
     site.log_in(B);
     site.run(12_000);
     for member in MEMBERS {
-        let StatusReply { problems, notices, routing, .. } = status(&mut site.world, member);
+        let StatusReply { problems, notices, facts, .. } = status(&mut site.world, member);
+        let routing = facts.routing;
         let ([problem], [down, limit]) = (&problems[..], &notices[..]) else {
             panic!("{problems:?} {notices:?}");
         };

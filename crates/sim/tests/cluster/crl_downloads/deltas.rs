@@ -237,7 +237,7 @@ fn delta_crl_that_cannot_be_downloaded_is_reported_and_refuses_nobody() {
     let mut world = with_urls(use_crl_url);
     assert_eq!(publish(&mut world, &[(URL, &base(1, 9, &[LDAP_URL]))]), [URL]);
     let at = owner(&world);
-    assert!(status(&mut world, at).crls[0].delta_skipped.contains("no HTTP or HTTPS URL"));
+    assert!(status(&mut world, at).facts.crls[0].delta_skipped.contains("no HTTP or HTTPS URL"));
     assert_eq!(crl_problems(&mut world), "");
     assert!(can_log_in(&mut world));
 

@@ -182,7 +182,7 @@ fn hanging_distribution_point_delays_neither_a_login_nor_a_configured_crl() {
     world.run_for_ms(2_000);
     assert!(can_log_in(&mut world));
     let at = owner(&world);
-    assert!(status(&mut world, at).crls.iter().any(|it| it.url == URL && it.in_progress));
+    assert!(status(&mut world, at).facts.crls.iter().any(|it| it.url == URL && it.in_progress));
     ask(&mut world, at, OperatorRequest::Api(RequestKind::RefreshCrls(RefreshCrls {})));
     world.run_for_ms(10);
     answer(&mut world, (OTHER_URL, true));
