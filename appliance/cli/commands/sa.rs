@@ -36,7 +36,7 @@ pub(super) enum SaCommand {
     /// With --wide, MISSING counts packets from the peer that were lost or late, REPLAYED counts
     /// anti-replay drops, and BAD ICV counts failed integrity checks. OUT SEQ LIMIT is the end of
     /// the reserved outbound sequence numbers. Inbound sequence numbers must be above IN SEQ FLOOR.
-    /// IN SEQ MARK is the highest one so far, or during an upgrade the upper limit.
+    /// IN SEQ MARK is the highest one so far.
     #[command(after_help = examples![
         "holdfast sa list --connection people",
         "holdfast sa list --sort -bytes_in --limit 10",

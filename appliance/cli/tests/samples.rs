@@ -223,7 +223,7 @@ fn member(number: u64, role: Role) -> MemberInfo {
         missing_ways: Vec::new(),
         unready_sas: None,
         unverified: Vec::new(),
-        guardian_connected: None,
+        guardian_connected: Some(false),
         guardian_problem: None,
         successor: Some(role == Role::Standby),
         stop_obstacle: Some(String::new()),

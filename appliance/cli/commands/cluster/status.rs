@@ -101,15 +101,11 @@ fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<Str
 /// Returns the status lines that say which nodes' crash monitors are connected, and why this node's
 /// monitor would not report a crash.
 fn guardians(cluster: &ClusterStatus) -> Vec<Field> {
-    if cluster.members.iter().all(|member| member.guardian_connected.is_none()) {
-        return Vec::new();
-    }
     let states = per_member(cluster, |member| {
         let state = match member.guardian_connected {
             _ if member.guardian_problem.is_some() => "silent",
             Some(true) => "connected",
-            Some(false) => "not connected",
-            None => "unknown",
+            _ => "not connected",
         };
         Some(state.to_owned())
     });

@@ -198,7 +198,10 @@ impl Search {
         });
         let rows = rows.collect();
         if self.lines == 0 {
-            self.warnings.push("this journal has no session records; they need holdfastd to run under systemd, and a finalized upgrade (see `holdfast cluster status`)".to_owned());
+            self.warnings.push(
+                "this journal has no session records; they need holdfastd to run under systemd"
+                    .to_owned(),
+            );
         }
         if self.unreadable > 0 {
             let records = counted(self.unreadable, "session record");
