@@ -199,7 +199,7 @@ impl Workload {
         let connection = |name: &str, peers: &str, network: String, options: String| {
             format!(
                 "\n[[connection]]\nname = \"{name}\"\nremote_id = \"{peers}.example\"\n\
-                 psk = \"{SWARM_KEY}\"\nliveness_s = 0\nremote_ts = [\"{network}\"]\n{ciphers}{options}\n"
+                 psk = \"{SWARM_KEY}\"\nremote_ts = [\"{network}\"]\n{ciphers}{options}\n"
             )
         };
         text += &format!("{ACCESS_RULES}\n");

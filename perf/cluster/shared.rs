@@ -29,8 +29,11 @@ const RECOVERY: Duration = Duration::from_secs(1);
 const LIGHT_PPS: f64 = 100_000.0;
 const OVERLOAD_ROUNDS: u32 = 5;
 
-/// The time for which each kind of the controller's work is measured.
-const STEADY: Duration = Duration::from_secs(20);
+/// The time for which idle tunnels are measured. It spans several snapshots.
+const IDLE: Duration = Duration::from_secs(120);
+/// The time for which each other kind of the controller's work is measured. It is one DPD interval,
+/// so that it includes one check of each tunnel.
+const STEADY: Duration = Duration::from_secs(30);
 const STEADY_STEP: Duration = Duration::from_millis(2);
 const DPD_INTERVAL_S: f64 = 30.0;
 const REKEY_INTERVAL_S: f64 = 3_600.0;
@@ -172,16 +175,20 @@ fn pool(daemon: &Path, findings: &mut Findings) -> Result {
     Ok(())
 }
 
-/// Makes the peers send the DPD requests and rekeys of the reference load, even if they are fewer.
-/// Returns the numbers of both.
+/// Makes the peers start the rekeys of the reference load, even if they are fewer. The gateway checks
+/// each peer itself, so the peers send only the DPD requests for the missing tunnels. Returns the
+/// numbers of the peers' DPD requests and rekeys.
 fn keep_peers_busy(rig: &FedRig, tunnels: u32, duration: Duration) -> Result<[f64; 2]> {
+    let missing = TUNNELS.saturating_sub(tunnels);
     let (tunnels, start) = (tunnels as usize, Instant::now());
     let (mut checks, mut rekeys) = (0, 0);
 
     while start.elapsed() < duration {
-        let due = |interval_s: f64| start.elapsed().as_secs_f64() / interval_s * f64::from(TUNNELS);
-        let [checks_due, rekeys_due] =
-            [DPD_INTERVAL_S, REKEY_INTERVAL_S].map(|it| due(it) as usize);
+        let due = |peers: u32, interval_s: f64| {
+            (start.elapsed().as_secs_f64() / interval_s * f64::from(peers)) as usize
+        };
+        let (checks_due, rekeys_due) =
+            (due(missing, DPD_INTERVAL_S), due(TUNNELS, REKEY_INTERVAL_S));
         (checks..checks_due).for_each(|it| rig.swarm.start_liveness_check(it % tunnels));
         (rekeys..rekeys_due).for_each(|it| rig.swarm.start_rekey(tunnels - 1 - it % tunnels));
 
@@ -191,27 +198,49 @@ fn keep_peers_busy(rig: &FedRig, tunnels: u32, duration: Duration) -> Result<[f6
     Ok([checks as f64, rekeys as f64])
 }
 
-/// Measures each kind of the controller's work by itself, because two CPUs cannot do all of it for
-/// three members and the peers.
-fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
-    let seconds = STEADY.as_secs_f64();
-
+/// Runs `load`, and adds the owner's disk writes and the threads' CPU time to the findings. Returns
+/// the share of a core that the owner's controller has used, in percent, and the result of `load`.
+fn watch<T>(
+    rig: &mut FedRig,
+    case: &str,
+    findings: &mut Findings,
+    load: impl FnOnce(&FedRig) -> Result<T>,
+) -> Result<(f64, T)> {
+    let (start, written_before) = (Instant::now(), rig.written_bytes()?);
     let watches = rig.watch_cpu()?;
-    let fed = rig.feed([0.0, findings.pps], STEADY)?.finish()?;
-    let grants_percent = findings.add_threads("grants", watches)?.percent(CONTROLLER);
+    let result = load(rig)?;
+
+    let percent = findings.add_threads(case, watches)?.percent(CONTROLLER);
+    let written_per_s = (rig.written_bytes()? - written_before) / start.elapsed().as_secs_f64();
+    findings.add(case, "owner's disk writes", written_per_s / 1e6, "MB/s");
+    Ok((percent, result))
+}
+
+/// Measures each kind of the controller's work by itself, because two CPUs cannot do all of it for
+/// three members and the peers. The gateway's own DPD goes on throughout, and is counted once.
+fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> Result {
+    let (seconds, tunnels, pps) = (STEADY.as_secs_f64(), findings.tunnels, findings.pps);
+
+    let (idle_percent, _) =
+        watch(rig, "idle tunnels", findings, |rig| rig.feed([0.0, 0.0], IDLE)?.finish())?;
+
+    let (with_grants_percent, fed) =
+        watch(rig, "grants", findings, |rig| rig.feed([0.0, pps], STEADY)?.finish())?;
     findings.add("grants", "requests", fed.grants / seconds, "1/s");
 
-    let watches = rig.watch_cpu()?;
-    let feeding = rig.feed([0.0, 0.0], STEADY)?;
-    let [checks, rekeys] = keep_peers_busy(rig, findings.tunnels, STEADY)?;
-    feeding.finish()?;
+    let (with_peers_percent, [checks, rekeys]) = watch(rig, "DPD and rekeys", findings, |rig| {
+        let feeding = rig.feed([0.0, 0.0], STEADY)?;
+        let started = keep_peers_busy(rig, tunnels, STEADY)?;
+        feeding.finish()?;
+        Ok(started)
+    })?;
     let answered = rig.swarm.answered_liveness_checks() as f64;
-    let owner = findings.add_threads("DPD and rekeys", watches)?;
     rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
 
     // Requests that were not answered must not look cheap.
-    let peers_percent = owner.percent(CONTROLLER) * checks / answered;
-    findings.add("DPD and rekeys", "DPD requests", checks / seconds, "1/s");
+    let shortfall = (checks / answered.max(1.0)).max(1.0);
+    let peers_percent = (with_peers_percent - idle_percent).max(0.0) * shortfall;
+    findings.add("DPD and rekeys", "DPD requests of peers", checks / seconds, "1/s");
     findings.add("DPD and rekeys", "DPD requests answered", answered / seconds, "1/s");
     findings.add("DPD and rekeys", "rekeys", rekeys / seconds, "1/s");
 
@@ -219,7 +248,8 @@ fn controller(rig: &mut FedRig, flow_seconds: f64, findings: &mut Findings) -> R
     findings.add("NAT", "owner's controller for each new flow", flow_seconds * 1e6, "µs");
     findings.add("NAT", "the same for 1% of the inbound packets", nat_percent, "% of a core");
 
-    let used = (grants_percent + peers_percent + nat_percent) / CPU_BUDGET_PERCENT;
+    let grants_percent = (with_grants_percent - idle_percent).max(0.0);
+    let used = (idle_percent + grants_percent + peers_percent + nat_percent) / CPU_BUDGET_PERCENT;
     findings.budgets.push(("half a core for the controller", used));
     Ok(())
 }

@@ -77,7 +77,7 @@ impl Site {
         let options = ClusterOptions {
             programs: Programs::in_dir(Path::new(CLI).parent().unwrap()),
             profile: Profile::Relaxed,
-            connection_settings: swarm::connection_table(),
+            connection_settings: swarm::connection_table_without_dpd(),
         };
         let cluster = Cluster::prepare(&testbed, options).unwrap();
         cluster

@@ -9,6 +9,7 @@
 //! The systems take turns, and each round restarts everything. charon does ESP in user space,
 //! because the kernel here does not support it.
 
+use crate::disk_writes::written_bytes;
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
@@ -76,6 +77,9 @@ pub struct Round {
     /// The growth of the IKE responder's resident memory during a benchmark round, in bytes per
     /// peer.
     pub resident_octets_each: f64,
+    /// The bytes that the IKE responder wrote to disk for each peer, or NaN if the kernel does not
+    /// count them.
+    pub written_bytes_each: f64,
 }
 
 /// Options for the handshake benchmark.
@@ -117,12 +121,21 @@ pub fn measure(
 /// Formats the results of the IKE handshake benchmark as CSV, one line per round.
 #[must_use]
 pub fn csv(rounds: &[Round]) -> String {
-    let mut text = String::from("gateway,peers,per_second,cpu_us_each,resident_octets_each\n");
+    let mut text = String::from(
+        "gateway,peers,per_second,cpu_us_each,resident_octets_each,written_bytes_each\n",
+    );
     for round in rounds {
-        let Round { gateway, peers, per_second, cpu_us_each, resident_octets_each } = round;
+        let Round {
+            gateway,
+            peers,
+            per_second,
+            cpu_us_each,
+            resident_octets_each,
+            written_bytes_each,
+        } = round;
         let _ = writeln!(
             text,
-            "{},{peers},{per_second},{cpu_us_each},{resident_octets_each}",
+            "{},{peers},{per_second},{cpu_us_each},{resident_octets_each},{written_bytes_each}",
             gateway.name().replace(',', "")
         );
     }
@@ -202,7 +215,7 @@ fn charon_connection() -> String {
     version = 2
     local_addrs = {COMMON}
     proposals = aes256gcm16-prfsha256-x25519
-    dpd_delay = 0
+    dpd_delay = 30s
     unique = never
     local {{
       auth = psk
@@ -245,7 +258,13 @@ fn time(
 ) -> Result<Round, TestbedError> {
     let used = || processes.iter().map(|process| cpu_s(*process)).sum::<f64>();
     let resident = || processes.first().map_or(0.0, |process| resident_bytes(*process));
+    let written = || {
+        let bytes = processes.first().and_then(|process| written_bytes(*process).ok());
+        bytes.map_or(f64::NAN, |bytes| bytes as f64)
+    };
+
     swarm.grow_to(WARM_UP)?;
+    let written_before = written();
     let (first, start, cpu, memory) = (swarm.established(), Instant::now(), used(), resident());
     swarm.grow_to(WARM_UP + peers)?;
     let (elapsed_s, cpu_s) = (start.elapsed().as_secs_f64(), used() - cpu);
@@ -257,6 +276,7 @@ fn time(
         per_second: rounded(each / elapsed_s),
         cpu_us_each: rounded(cpu_s * 1e6 / each),
         resident_octets_each: rounded((resident() - memory) / each),
+        written_bytes_each: rounded((written() - written_before) / each),
     })
 }
 
@@ -299,9 +319,10 @@ mod tests {
             per_second: 2_000.5,
             cpu_us_each: 400.0,
             resident_octets_each: 8_192.0,
+            written_bytes_each: 4_096.0,
         };
         let text = csv(&[round]);
         let fields: Vec<usize> = text.lines().map(|line| line.split(',').count()).collect();
-        assert_eq!(fields, [5, 5]);
+        assert_eq!(fields, [6, 6]);
     }
 }

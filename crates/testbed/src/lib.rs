@@ -74,6 +74,7 @@ pub mod cleanup;
 pub mod clients;
 pub mod demo;
 pub mod demo_chart;
+pub mod disk_writes;
 pub mod error;
 pub mod failover;
 pub mod fetch;

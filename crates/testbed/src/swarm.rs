@@ -75,12 +75,16 @@ const REFUSAL: RekeyRefusal = RekeyRefusal::Refuses(12_345);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the members' `[[connection]]` table for the swarm of emulated IPsec peers, to be
-/// appended to another connection's options. DPD is off and lifetimes are long, so the SAs stay
-/// idle.
+/// appended to another connection's options. Lifetimes are long, so the SAs are not rekeyed.
 pub fn connection_table() -> String {
     let mut text = String::from("\n[[connection]]\nname = \"swarm\"\n");
     let _ = writeln!(text, "psk = \"{SWARM_KEY}\"\nremote_ts = [\"{INNER_PREFIX}\"]");
-    text + "liveness_s = 0\nchild_lifetime_s = 86400\nike_lifetime_s = 86400\n"
+    text + "child_lifetime_s = 86400\nike_lifetime_s = 86400\n"
+}
+
+/// Returns [`connection_table`] with DPD off, so that the gateway starts no exchange of its own.
+pub fn connection_table_without_dpd() -> String {
+    connection_table() + "dpd_interval_s = 0\n"
 }
 
 /// Returns one `[[connection]]` configuration table for each of the first `count` emulated IPsec

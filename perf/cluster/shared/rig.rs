@@ -2,6 +2,7 @@
 
 use crate::threads::{self, CpuWatch};
 use crate::{Arguments, Result};
+use holdfast_testbed::disk_writes::written_bytes;
 use holdfast_testbed::impair::Link;
 use holdfast_testbed::member::{Cluster, ClusterOptions, Profile, Programs, Status};
 use holdfast_testbed::swarm::{Pace, Population, Swarm, connection_table};
@@ -88,6 +89,11 @@ impl FedRig {
     pub(super) fn watch_cpu(&mut self) -> Result<[CpuWatch; 2]> {
         let standby = if self.owner == 1 { 2 } else { 1 };
         Ok([CpuWatch::start(self.process(self.owner)?)?, CpuWatch::start(self.process(standby)?)?])
+    }
+
+    /// Returns the bytes that the owner has written to disk so far.
+    pub(super) fn written_bytes(&mut self) -> Result<f64> {
+        Ok(written_bytes(self.process(self.owner)?)? as f64)
     }
 
     pub(super) fn status(&self) -> Result<Status> {

@@ -22,7 +22,7 @@ fn seal(sa: &mut OutboundSa, peer: usize, port: u16, text: &str) -> Vec<u8> {
 
 #[test]
 fn single_member_serves_1000_clients_on_the_same_sas_after_a_restart_and_a_crash() {
-    let (size, settings) = (Size { members: 1, targets: 1 }, swarm::connection_table());
+    let (size, settings) = (Size { members: 1, targets: 1 }, swarm::connection_table_without_dpd());
     let mut setup = TestPlan { size, settings, ..TestPlan::default() }
         .build_with(|cluster, testbed| {
             cluster.start_wrapped(testbed, 1, &["/usr/bin/python3", SUPERVISE])

@@ -51,11 +51,13 @@ fn perform(arguments: &Arguments, programs: Programs) -> Result<(), TestbedError
     };
     let rounds = measure(&options, &mut |round| {
         println!(
-            "{:24} {:7.0} tunnels/s; per tunnel: {:6.0} us of CPU time, {:7.0} bytes of memory",
+            "{:24} {:7.0} tunnels/s; per tunnel: {:6.0} us of CPU time, {:7.0} bytes of memory, \
+             {:7.0} bytes written to disk",
             round.gateway.name(),
             round.per_second,
             round.cpu_us_each,
-            round.resident_octets_each
+            round.resident_octets_each,
+            round.written_bytes_each
         );
     })?;
     if let Some(dir) = &arguments.output {
