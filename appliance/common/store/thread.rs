@@ -55,7 +55,8 @@ const REAL_TIME_PRIORITY: i32 = 9;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number of snapshots that should fit into the free space. A new snapshot is written before
-/// the old one is deleted, and the log grows meanwhile.
+/// the old one is deleted, when the log has become as large as a snapshot. The log also grows
+/// meanwhile.
 const SPACE_FOR_SNAPSHOTS: u64 = 3;
 /// The minimum size assumed for a Raft snapshot when free disk space is checked, in bytes. While
 /// snapshots are small, the log needs more space than they do.

@@ -1,7 +1,7 @@
 //! Decides when a snapshot replaces the log, which bounds the log and erases deleted keys.
 
 use crate::store::LogStore;
-use crate::{Checkpoint, Compaction, Replica, SnapshotData, SnapshotImage};
+use crate::{Checkpoint, Compaction, Replica, SnapshotData, SnapshotImage, Superseded};
 use holdfast_cluster::State;
 use holdfast_packet::Nanos;
 
@@ -55,20 +55,22 @@ impl Compactor {
         let again = wanted && store.is_snapshot_released() && state.applied() > 0;
         // Once a snapshot holds the membership, the configuration file no longer defines the voters.
         let undurable = has_members(state) && !self.snapshot_has_members;
-        let long = entries >= rule.entries || store.bytes_since_snapshot() >= rule.bytes;
+        let long = entries >= entries_max(rule, snapshot_bytes)
+            || store.bytes_since_snapshot() >= rule.bytes.max(snapshot_bytes);
         let is_old =
             |since: Nanos| since.plus_ms(key_erasure_delay_ms(rule, snapshot_bytes)) <= now;
         let erases = self.has_plaintext || self.keys_cleared.is_some_and(is_old);
         again || entries > 0 && (long || wanted || undurable || erases)
     }
 
-    /// Replaces the applied entries with a snapshot of `state`, and returns the log to store.
+    /// Replaces the applied entries with a snapshot of `state`, and returns the log to store and the
+    /// replaced entries.
     pub(crate) fn compact(
         &mut self,
         store: &mut LogStore,
         state: &State,
         rule: Compaction,
-    ) -> Option<Checkpoint> {
+    ) -> Option<(Checkpoint, Superseded)> {
         self.keys_cleared = None;
         let index = state.applied();
         let term = store.term_of(index)?;
@@ -78,12 +80,9 @@ impl Compactor {
         // A full member drops these entries too, because a new witness could ask for them.
         let retained =
             if std::mem::take(&mut self.has_plaintext) { 0 } else { rule.retained_entries };
-        store.compact(&snapshot, retained, rule.bytes);
-        Some(Checkpoint {
-            hard_state: store.hard_state(),
-            entries: store.entries_after(index),
-            snapshot,
-        })
+        let superseded = store.compact(&snapshot, retained, rule.bytes);
+        let (hard_state, entries) = (store.hard_state(), store.entries_after(index));
+        Some((Checkpoint { hard_state, entries, snapshot }, superseded))
     }
 }
 
@@ -96,6 +95,12 @@ impl Replica {
 
 fn has_members(state: &State) -> bool {
     state.membership().configuration().is_some()
+}
+
+/// Returns the number of entries that may follow a snapshot. It grows with the bytes that may follow.
+fn entries_max(rule: Compaction, snapshot_bytes: u64) -> u64 {
+    let scaled = rule.entries.saturating_mul(snapshot_bytes).checked_div(rule.bytes);
+    rule.entries.max(scaled.unwrap_or(0))
 }
 
 /// Returns how long the key of a deleted SA may remain in the log files on disk.

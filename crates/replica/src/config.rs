@@ -21,6 +21,9 @@ const UNCOMMITTED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub(crate) const RANK_MAX: u64 = 4 * MEMBERS_MAX as u64;
 
 /// The thresholds at which the Raft log is compacted into a snapshot.
+///
+/// Once a snapshot is larger than `bytes`, both `bytes` and `entries` grow in proportion to it. With
+/// fixed thresholds, the disk writes would grow with the square of the number of tunnels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
     /// The number of Raft log entries after which a snapshot is taken.
@@ -42,7 +45,8 @@ pub struct Compaction {
 
 impl Default for Compaction {
     /// Returns thresholds that make a busy cluster take a snapshot every few minutes. A restart
-    /// reads at most 8 MiB of log, and a key stays on disk for ten seconds after its SA is deleted.
+    /// reads at most 8 MiB of log, or as much as the snapshot has. A key stays on disk for ten seconds
+    /// after its SA is deleted.
     fn default() -> Self {
         Self {
             entries: 16_384,

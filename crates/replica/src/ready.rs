@@ -373,7 +373,7 @@ impl Replica {
         }
         let is_leader = self.is_leader();
         if let Some(data) = self.node.mut_store().release_snapshot(is_leader) {
-            let superseded = Superseded::log(Vec::new(), Some(data));
+            let superseded = Superseded::log(VecDeque::new(), Some(data));
             self.outputs.push_back(Output::Discard(superseded));
         }
     }
@@ -402,7 +402,11 @@ impl Replica {
         }
         rule.retained_entries = rule.retained_entries.max(self.entries_needed_by_followers());
         let store = self.node.mut_store();
-        let Some(checkpoint) = self.compactor.compact(store, &self.state, rule) else { return };
+        let Some((checkpoint, superseded)) = self.compactor.compact(store, &self.state, rule)
+        else {
+            return;
+        };
+        self.outputs.push_back(Output::Discard(superseded));
         let number = self.writes.next_number();
         // No sync is needed, because the uncompacted log already holds the same data.
         self.outputs.push_back(Output::Persist(WriteBatch {

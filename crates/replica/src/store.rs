@@ -163,7 +163,7 @@ impl LogStore {
         self.members = metadata.get_conf_state().clone();
         self.snapshot = metadata;
         let entries = std::mem::take(&mut self.entries);
-        Superseded::log(entries.into(), self.data.replace(data))
+        Superseded::log(entries, self.data.replace(data))
     }
 
     /// Returns the current Raft snapshot, if its content is still in memory.
@@ -182,27 +182,40 @@ impl LogStore {
         self.snapshot_wanted.take()
     }
 
-    /// Stores a snapshot of this member's own state and drops the Raft log entries that it covers.
+    /// Stores a snapshot of this member's own state, and removes and returns the Raft log entries
+    /// that it covers. They can be as large as the state, which is too much to zeroize in one turn.
     /// The last `retained` entries (at most `retained_bytes`) are kept for slightly lagging
     /// followers.
     ///
     /// The first entry of the log is always dropped. This forces a joining member to start from a
     /// snapshot, which it needs because no entry records the initial voters.
-    pub(crate) fn compact(&mut self, image: &SnapshotImage, retained: u64, retained_bytes: u64) {
+    pub(crate) fn compact(
+        &mut self,
+        image: &SnapshotImage,
+        retained: u64,
+        retained_bytes: u64,
+    ) -> Superseded {
         self.snapshot = self.metadata(image);
         self.data = Some(image.data.clone());
-        let forget_to = image.index.saturating_sub(retained);
-        let size = |entry: &Entry| entry.data.len().saturating_add(size_of::<Entry>()) as u64;
-        let mut bytes: u64 = self.entries.iter().map(size).sum();
-        let forget_to = forget_to.max(1);
-        while self.first() <= forget_to || (self.first() <= image.index && bytes > retained_bytes) {
-            let Some(mut entry) = self.entries.pop_front() else { break };
-            self.before = (entry.index, entry.term);
-            bytes = bytes.saturating_sub(size(&entry));
-            wipe(&mut entry.data);
+
+        let forget_to = image.index.saturating_sub(retained).max(1);
+        let mut forgotten = std::mem::take(&mut self.entries);
+        let mut bytes = 0_u64;
+        let mut is_kept = |entry: &mut Entry| {
+            let size = entry.data.len().saturating_add(size_of::<Entry>());
+            bytes = bytes.saturating_add(size as u64);
+            entry.index > forget_to && (entry.index > image.index || bytes <= retained_bytes)
+        };
+        while let Some(entry) = forgotten.pop_back_if(&mut is_kept) {
+            self.entries.push_front(entry);
         }
+        if let Some(last) = forgotten.back() {
+            self.before = (last.index, last.term);
+        }
+
         let behind = self.entries.iter().filter(|entry| entry.index > image.index);
         self.bytes_since_snapshot = behind.map(|entry| entry.data.len() as u64).sum();
+        Superseded::log(forgotten, None)
     }
 
     pub(crate) fn entries_after(&self, index: u64) -> Vec<LogEntry> {

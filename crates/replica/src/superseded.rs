@@ -4,6 +4,7 @@ use crate::SnapshotData;
 use bytes::Bytes;
 use holdfast_cluster::State;
 use raft::eraftpb::Entry;
+use std::collections::VecDeque;
 use std::fmt;
 use zeroize::Zeroize;
 
@@ -15,7 +16,7 @@ pub struct Superseded(What);
 
 enum What {
     State { _state: Box<State> },
-    Log { entries: Vec<Entry>, _snapshot: Option<SnapshotData> },
+    Log { entries: VecDeque<Entry>, _snapshot: Option<SnapshotData> },
 }
 
 impl Superseded {
@@ -23,7 +24,7 @@ impl Superseded {
         Self(What::State { _state: Box::new(state) })
     }
 
-    pub(crate) fn log(entries: Vec<Entry>, snapshot: Option<SnapshotData>) -> Self {
+    pub(crate) fn log(entries: VecDeque<Entry>, snapshot: Option<SnapshotData>) -> Self {
         Self(What::Log { entries, _snapshot: snapshot })
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of whole clusters in virtual time, and of the log on a simulated disk.
 
+mod compaction;
 mod connections;
 mod crash_reports;
 mod divergence;
