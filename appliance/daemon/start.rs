@@ -154,6 +154,14 @@ fn vacate_worker_cpus(cpus: &[usize]) {
     }
 }
 
+/// Returns the number of CPUs that the workers leave to the other threads.
+fn spare_cpus(config: &Config, workers: u32) -> usize {
+    let allowed = std::thread::available_parallelism().map_or(1, usize::from);
+    // This thread has already left the CPUs of pinned workers.
+    let unpinned = (workers as usize).saturating_sub(config.worker_cpus.len());
+    allowed.saturating_sub(unpinned)
+}
+
 /// Selects the AES-GCM implementation. This must run before the first key is expanded.
 fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
     let (fastest, _) = Level::fastest();
@@ -310,8 +318,9 @@ fn assemble(
         TlsServer::new(&it.connections, &it.credentials, identities.cloned().collect())
     });
     let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
-    let public_key = PublicKeyThreads::start(tls, event_loop.wake())
-        .map_err(io("cannot start the threads for public-key operations"))?;
+    let public_key =
+        PublicKeyThreads::start(tls, spare_cpus(&config, workers.count()), event_loop.wake())
+            .map_err(io("cannot start the threads for public-key operations"))?;
     let agents = event_loop
         .agent_listener(&config, &credentials)
         .map_err(io(agent_listener.unwrap_or_default()))?;

@@ -1,16 +1,16 @@
-//! The two threads that do public-key work for unauthenticated peers, so that none of it delays the
+//! The threads that do public-key work for unauthenticated peers, so that none of it delays the
 //! lease.
 //!
 //! ```text
 //!   Output::RunJob ------> holdfast-pubkey --> Input::JobDone
-//!                          (key exchanges, certificate paths, signatures)
+//!                          (a pool: key exchanges, certificate paths, signatures)
 //!   Output::AskServer ---> holdfast-tls -----> Input::ServerAnswered
 //!                          (EAP-TLS handshakes)
 //! ```
 //!
 //! Contract: no method waits. IKE hands out only a few jobs at a time and [`TlsServer`] has its own
-//! queues, so both threads serve sources in turn. The threads end when [`PublicKeyThreads`] is
-//! dropped.
+//! queues, so the threads serve sources in turn. The pool has one queue, so jobs start in the order
+//! that IKE chose. The threads end when [`PublicKeyThreads`] is dropped.
 
 use crate::common::clock;
 use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
@@ -33,6 +33,9 @@ const UNREAD_MAX: usize = 4_096;
 /// The interval at which the TLS thread looks for expired handshakes while it has any.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The maximum number of threads for IKE jobs. Each has a job to run and another that waits.
+const POOL_THREADS_MAX: usize = Job::RUNNING_MAX / 2;
+
 /// A message from the controller to the thread that runs EAP-TLS handshakes.
 #[derive(Debug)]
 enum TlsMessage {
@@ -40,24 +43,30 @@ enum TlsMessage {
     Configure(Vec<Connection>, Vec<Arc<Credential>>),
 }
 
-/// The controller's handle to the two threads that do public-key work for IKE and for EAP-TLS.
+/// The controller's handle to the threads that do public-key work for IKE and for EAP-TLS.
 #[derive(Debug)]
 pub struct PublicKeyThreads {
     jobs: Sender<Job>,
     tls: Sender<TlsMessage>,
-    /// The results of the IKE public-key thread and the EAP-TLS thread. There is at most one result
+    /// The results of the IKE public-key threads and the EAP-TLS thread. There is at most one result
     /// for each job or TLS request that was sent.
     results: (MailboxSender<Input>, Mailbox<Input>),
 }
 
 impl PublicKeyThreads {
-    /// Starts the two threads that do public-key work for IKE and for EAP-TLS, which call `wake`
-    /// after each result. A thread inherits its creator's scheduling policy, so this must be called
+    /// Starts the threads that do public-key work for IKE and for EAP-TLS, which call `wake` after
+    /// each result. `spare_cpus` is the number of CPUs that the workers leave.
+    ///
+    /// A thread inherits its creator's scheduling policy, so this must be called
     /// before the controller switches to real-time scheduling.
     ///
     /// # Errors
     /// Fails if the system cannot create a thread.
-    pub fn start(server: TlsServer, wake: impl Fn() + Send + Clone + 'static) -> io::Result<Self> {
+    pub fn start(
+        server: TlsServer,
+        spare_cpus: usize,
+        wake: impl Fn() + Send + Clone + 'static,
+    ) -> io::Result<Self> {
         let (jobs, job_inbox) = unbounded::<Job>();
         let (tls, tls_inbox) = unbounded();
         let results = mailbox();
@@ -68,16 +77,16 @@ impl PublicKeyThreads {
             }
         };
         let report_job = report.clone();
-        let run_jobs = move || job_inbox.iter().for_each(|it| report_job(Input::JobDone(it.run())));
-        Builder::new().name("holdfast-pubkey".into()).spawn(run_jobs)?;
+        let run_job = move |job: Job| report_job(Input::JobDone(job.run()));
+        start_pool(pool_threads(spare_cpus), &job_inbox, run_job)?;
         let run_tls = move || serve_tls(server, &tls_inbox, report);
         Builder::new().name("holdfast-tls".into()).spawn(run_tls)?;
         Ok(Self { jobs, tls, results })
     }
 
-    /// Queues an IKE job, such as a key exchange or a signature, for the public-key thread.
+    /// Queues an IKE job, such as a key exchange or a signature, for the pool.
     pub fn run(&self, job: Job) {
-        // A send fails only after the thread has panicked, which ends the process.
+        // A send fails only after a thread has panicked, which ends the process.
         let _sent = self.jobs.send(job);
     }
 
@@ -103,6 +112,23 @@ impl PublicKeyThreads {
     }
 }
 
+/// Returns the size of the pool. One of the spare CPUs is left to the controller.
+fn pool_threads(spare_cpus: usize) -> usize {
+    spare_cpus.saturating_sub(1).clamp(1, POOL_THREADS_MAX)
+}
+
+fn start_pool<T: Send + 'static>(
+    threads: usize,
+    inbox: &Receiver<T>,
+    run: impl Fn(T) + Send + Clone + 'static,
+) -> io::Result<()> {
+    for (inbox, run) in std::iter::repeat_n((inbox.clone(), run), threads) {
+        let serve = move || inbox.iter().for_each(run);
+        Builder::new().name("holdfast-pubkey".into()).spawn(serve)?;
+    }
+    Ok(())
+}
+
 fn serve_tls(mut server: TlsServer, inbox: &Receiver<TlsMessage>, report: impl Fn(Input)) {
     let mut first = None;
     loop {
@@ -124,5 +150,35 @@ fn serve_tls(mut server: TlsServer, inbox: &Receiver<TlsMessage>, report: impl F
             Err(RecvTimeoutError::Disconnected) => return,
             received => received.ok(),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_key_pool_leaves_a_cpu_to_the_controller_and_is_bounded() {
+        assert_eq!([0, 1, 2, 3, 9, 128].map(pool_threads), [1, 1, 1, 2, 8, 8]);
+    }
+
+    #[test]
+    fn slow_public_key_jobs_do_not_hold_up_the_other_threads() {
+        let ((jobs, inbox), (started, starts)) = (unbounded(), unbounded());
+        let (release, released) = unbounded::<()>();
+        let run = move |job: u8| {
+            started.send(job).unwrap();
+            let _ended = released.recv();
+        };
+        start_pool(3, &inbox, run).unwrap();
+        (1..=4).for_each(|job| jobs.send(job).unwrap());
+
+        let next = || starts.recv_timeout(Duration::from_secs(60)).unwrap();
+        let mut first = [next(), next(), next()];
+        first.sort_unstable();
+        assert_eq!((first, jobs.len()), ([1, 2, 3], 1));
+
+        release.send(()).unwrap();
+        assert_eq!(next(), 4);
     }
 }

@@ -9,10 +9,12 @@ use crate::exchanges::message::Message;
 use crate::overload::job::{Job, JobResult, Output};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
-/// The maximum number of public-key jobs that the caller runs at a time. The number is enough to
-/// keep a thread busy while results travel back, and small enough that a new peer's job waits
-/// behind few others.
-const RUNNING_MAX: usize = 16;
+impl Job {
+    /// The maximum number of public-key jobs that the caller runs at a time. The number is enough to
+    /// keep several threads busy while results travel back, and small enough that a new peer's job
+    /// waits behind few others.
+    pub const RUNNING_MAX: usize = 16;
+}
 
 impl Ike {
     /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
@@ -26,7 +28,7 @@ impl Ike {
     /// take turns. The result of every job must be passed to [`Self::job_done`] or
     /// [`Self::discard_result`], in any order.
     pub fn poll_job(&mut self) -> Option<Job> {
-        if self.running_jobs >= RUNNING_MAX {
+        if self.running_jobs >= Job::RUNNING_MAX {
             return None;
         }
         // Our own initiations are few, and a flood of clients must not delay them.
