@@ -156,7 +156,7 @@ impl State {
         state.connections.apply(&message.connections, &[]);
         state.settlement = settlement_from_wire(message.settlement)?;
         for ike in std::mem::take(&mut message.ike_sas) {
-            let (spi, record) = ike_from_wire(ike, default_owner)?;
+            let (spi, record) = ike_from_wire(ike, default_owner, state.is_locked())?;
             state.set_ike(spi, Some(record));
         }
         for child in std::mem::take(&mut message.children) {
@@ -487,6 +487,7 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
         StateChange::DeleteIkeSa { expected_owner, .. }
         | StateChange::DeleteChildSa { expected_owner, .. } => expected_owner.map(owner_to_wire),
         StateChange::PutIkeSa { .. }
+        | StateChange::PatchIkeSa { .. }
         | StateChange::Session(_)
         | StateChange::PutChildSa { .. }
         | StateChange::ReserveNumbers { .. }
@@ -502,9 +503,14 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 may_be_stale: false,
                 login_revision: *login_revision,
                 exposure: 0,
+                patch: None,
             };
             wire::Change::PutIke(ike)
         }
+        StateChange::PatchIkeSa { spi, patch } => wire::Change::PatchIke(wire::IkePatch {
+            spi: spi.0,
+            patch: Some(secret_to_wire(patch)),
+        }),
         StateChange::Session(change) => wire::Change::Session((**change).clone()),
         StateChange::DeleteIkeSa { spi, .. } => wire::Change::DeleteIke(spi.0),
         StateChange::PutChildSa { ike, parameters, replaces, encrypted_keys } => {
@@ -547,6 +553,10 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
             connection: ike.connection,
             state: secret_from_wire(ike.state, "the IKE SA")?,
             login_revision: ike.login_revision,
+        },
+        wire::Change::PatchIke(ike) => StateChange::PatchIkeSa {
+            spi: IkeSpi(ike.spi),
+            patch: secret_from_wire(ike.patch, "the patch of an IKE SA")?,
         },
         wire::Change::Session(change) => StateChange::Session(Box::new(change)),
         wire::Change::DeleteIke(spi) => {
@@ -604,17 +614,19 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> wire::IkeSa {
     wire::IkeSa {
         spi: spi.0,
         connection: (*record.connection).to_owned(),
-        state: Some(secret_to_wire(&record.state)),
+        state: Some(secret_to_wire(record.base())),
         ownership: Some(ownership_to_wire(&record.ownership)),
         may_be_stale: record.may_be_stale,
         login_revision: record.login_revision,
         exposure: record.exposure,
+        patch: record.patch().map(secret_to_wire),
     }
 }
 
 fn ike_from_wire(
     ike: wire::IkeSa,
     default_owner: Owner,
+    is_locked: bool,
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
     let ownership = ownership_from_wire(ike.ownership, default_owner)?;
@@ -623,6 +635,9 @@ fn ike_from_wire(
     record.may_be_stale = ike.may_be_stale;
     record.login_revision = ike.login_revision;
     record.exposure = ike.exposure;
+    if ike.patch.is_some() {
+        record.set_patch(secret_from_wire(ike.patch, "the patch of an IKE SA")?, is_locked);
+    }
     Ok((IkeSpi(ike.spi), record))
 }
 

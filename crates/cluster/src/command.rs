@@ -205,6 +205,15 @@ pub enum StateChange {
         /// [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
     },
+    /// Replaces the state of a recorded IKE SA like [`Self::PutIkeSa`], but in fewer bytes. It is
+    /// proposed from level [`crate::level::SAFE_DEFAULTS`] on.
+    PatchIkeSa {
+        /// The IKE SA's local SPI.
+        spi: IkeSpi,
+        /// The result of [`crate::IkeRecord::patch_to`]. No other [`Self::PutIkeSa`] for this SA may
+        /// be applied between that call and this change.
+        patch: SecretBytes,
+    },
     /// Removes an IKE SA together with the Child SAs that still belong to it
     /// (RFC 7296 section 1.4.1).
     DeleteIkeSa {

@@ -140,7 +140,7 @@ impl State {
 
     pub(crate) fn set_log_keys(&mut self, keys: &Arc<LogKeys>) -> Vec<Effect> {
         if self.encryption.keys.replace(Arc::clone(keys)).is_none() {
-            self.ike_sas.update_all(|ike: &mut IkeRecord| ike.digest_only(ike.state.len()));
+            self.ike_sas.update_all(|ike: &mut IkeRecord| ike.digest_only(SecretBytes::len));
             self.children.update_all(ChildRecord::digest_no_parameters);
         }
         Vec::new()

@@ -22,7 +22,7 @@ pub const LEVEL: u32 = SAFE_DEFAULTS;
 pub const FLOOR: u32 = 35;
 
 /// The feature level from which peers' packets for other tunnels stay off the inside network, source
-/// NAT cannot be bypassed, and the log records withdrawn credentials.
+/// NAT cannot be bypassed, and the log records withdrawn credentials and patches of IKE SAs.
 pub const SAFE_DEFAULTS: u32 = 36;
 
 /// Returns what an operator gets by raising the cluster to the level `to`.

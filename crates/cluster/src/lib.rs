@@ -76,6 +76,7 @@ mod mutation;
 mod nat;
 pub mod numbers;
 mod past;
+mod patch;
 mod record_map;
 mod records;
 mod restricted_ca;

@@ -13,6 +13,13 @@ pub const IKE_STATE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum total bytes of all exported IKE SAs, so that they fit into one snapshot.
 pub const IKE_STATE_BYTES_TOTAL_MAX: usize = 160 * 1024 * 1024;
 
+/// The maximum bytes of the patch of an IKE SA's state. It has room for a liveness check in each
+/// direction.
+pub const IKE_PATCH_BYTES_MAX: usize = 256;
+
+/// The maximum bytes of all patches in a snapshot, with their encryption and framing.
+pub const IKE_PATCHES_BYTES_MAX: usize = IKE_SAS_MAX * (IKE_PATCH_BYTES_MAX + 64);
+
 /// The maximum bytes of a connection name, so that it fits on one line of a table.
 pub const CONNECTION_NAME_BYTES_MAX: usize = 255;
 

@@ -204,6 +204,8 @@ pub enum Mutation {
     RefusedMappingsKeepPorts,
     /// A leader that migrates a state from before the marks keeps the keys of its Child SAs.
     MigrationKeepsKeys,
+    /// A patch leaves the state of its IKE SA as it was last recorded in full.
+    IkePatchIgnored,
 }
 
 impl Mutation {

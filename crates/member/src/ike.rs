@@ -4,6 +4,7 @@
 //! step that produced it, and all earlier steps, have been applied.
 
 pub(crate) mod outbox;
+mod patches;
 pub(crate) mod refused_peers;
 
 use crate::context::Context;
@@ -15,7 +16,7 @@ use crate::member::Member;
 use crate::networks::{Networks, frames};
 use crate::sas::adoption::records_of;
 use crate::sas::session_log;
-use holdfast_cluster::Command;
+use holdfast_cluster::{Command, RecordName, level};
 use holdfast_eap::radius::Answer;
 use holdfast_ike::{Datagram, Ike, JobResult, Source};
 use holdfast_ipsec::Spi;
@@ -225,6 +226,10 @@ impl Member {
             self.sas.count_deleted(&mut self.cx, now, &changes);
             self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.settings.note_logins(&self.cx, &mut changes);
+            if self.cx.level() >= level::SAFE_DEFAULTS {
+                let is_pending = |spi| self.sas.has_pending_change(RecordName::Ike(spi));
+                patches::shorten(&mut changes, self.cx.replica.state(), is_pending);
+            }
             let records = records_of(&changes);
             let changes = crate::sas::reservation::with_reservations(&self.cx, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {

@@ -147,6 +147,11 @@ impl Sas {
         self.adoption.proposed(id, records);
     }
 
+    /// Returns whether an entry that is proposed but not yet applied changes an SA record.
+    pub(crate) fn has_pending_change(&self, record: RecordName) -> bool {
+        self.adoption.has_pending_change(record)
+    }
+
     /// Delays all Raft proposals and the next batch of sequence number grants, because the log
     /// accepts none now.
     pub(crate) fn postpone(&mut self, cx: &mut Context, now: Nanos) {

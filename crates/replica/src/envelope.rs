@@ -54,13 +54,14 @@ const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
 /// The maximum size of a Raft message between members in bytes, which is that of a snapshot with
 /// its header.
-pub const ENVELOPE_BYTES_MAX: usize = 968 * 1024 * 1024;
+pub const ENVELOPE_BYTES_MAX: usize = 1_008 * 1024 * 1024;
 
 // A snapshot has the active settings, a proposal that removes them and adds as many, the rollback
 // data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one. The last
 // term is the room for the Child SAs, the revoked logins, the encryption and the framing.
 const _: () = assert!(
     limits::IKE_STATE_BYTES_TOTAL_MAX
+        + limits::IKE_PATCHES_BYTES_MAX
         + 5 * limits::SETTINGS_BYTES_MAX
         + 2 * limits::REVISIONS_BYTES_MAX
         + limits::CRLS_BYTES_MAX

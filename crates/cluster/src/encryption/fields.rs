@@ -85,6 +85,7 @@ fn proposal_of(command: &mut wire::Command) -> Option<&mut wire::SettingsChange>
 fn of_change(change: &mut wire::StateChange) -> Option<Field<'_>> {
     match change.change.as_mut()? {
         Change::PutIke(ike) => ike.state.as_mut().map(Field::Opaque),
+        Change::PatchIke(ike) => ike.patch.as_mut().map(Field::Opaque),
         Change::PutChild(child) => child.parameters.as_mut().map(Field::ChildKeys),
         _ => None,
     }
@@ -111,7 +112,8 @@ fn of_settings(settings: &mut wire::Settings) -> impl Iterator<Item = Field<'_>>
 }
 
 fn of_snapshot(snapshot: &mut wire::Snapshot) -> impl Iterator<Item = Field<'_>> {
-    let ike_sas = snapshot.ike_sas.iter_mut().filter_map(|it| it.state.as_mut());
+    let ike_sas =
+        snapshot.ike_sas.iter_mut().flat_map(|it| it.state.iter_mut().chain(&mut it.patch));
     let children = snapshot.children.iter_mut().filter_map(|it| it.parameters.as_mut());
     let opaque = ike_sas.chain(&mut snapshot.mark_secret).map(Field::Opaque);
     let settings = snapshot.settings.iter_mut().flat_map(of_settings);

@@ -16,7 +16,7 @@ pub struct StateChange {
     /// For a deletion, the owner to which the record must belong.
     #[prost(message, optional, tag = "40")]
     pub expected_owner: ::core::option::Option<Owner>,
-    #[prost(oneof = "state_change::Change", tags = "1, 2, 3, 4, 80, 160, 180")]
+    #[prost(oneof = "state_change::Change", tags = "1, 2, 3, 4, 80, 160, 180, 360")]
     pub change: ::core::option::Option<state_change::Change>,
 }
 /// Nested message and enum types in `StateChange`.
@@ -45,6 +45,9 @@ pub(crate) mod state_change {
         /// Level 18.
         #[prost(message, tag = "180")]
         Session(super::SessionChange),
+        /// Level 36.
+        #[prost(message, tag = "360")]
+        PatchIke(super::IkePatch),
     }
 }
 /// The record of an IKE SA.
@@ -73,6 +76,20 @@ pub struct IkeSa {
     /// A number for the session while a revoked member may know its keys. In snapshots only. Level 25.
     #[prost(uint32, tag = "255")]
     pub exposure: u32,
+    /// The latest patch of `state`, as in `IkePatch`. In snapshots only. Level 36.
+    #[prost(message, optional, tag = "360")]
+    pub patch: ::core::option::Option<Secret>,
+}
+/// A small change to the record of an IKE SA. It replaces the record's previous patch.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IkePatch {
+    /// The local SPI.
+    #[prost(fixed64, tag = "1")]
+    pub spi: u64,
+    /// The difference from the last `IkeSa.state`; see docs/contributing/formats.md.
+    #[prost(message, optional, tag = "2")]
+    pub patch: ::core::option::Option<Secret>,
 }
 /// Bytes that contain keys. They are zeroized on drop and never printed.
 #[derive(Eq)]

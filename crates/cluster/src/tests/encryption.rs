@@ -196,3 +196,46 @@ fn forced_quorum_keeps_sessions_only_if_the_survivor_has_the_log_key() {
         assert_eq!(State::restore(&state.snapshot()).unwrap().hash(), state.hash());
     }
 }
+
+#[test]
+fn witness_keeps_the_patch_of_an_ike_sa_for_a_full_member_without_reading_it() {
+    let (mut pair, owner) = Pair::new();
+    for check in 1..=6 {
+        let state = SecretBytes::concat(&[&[SECRET; 64], &[check], b"password"]);
+        let patch = pair.full.ike_sa(IKE).unwrap().patch_to(&state).unwrap();
+        let changes = vec![StateChange::PatchIkeSa { spi: IKE, patch }];
+        pair.apply(&Command::Ike { owner, changes });
+        assert_eq!(*pair.full.ike_sa(IKE).unwrap().state, state);
+
+        // The first change of the key finds a patch in plaintext.
+        if check % 2 == 0 {
+            pair.change_key();
+        }
+        let snapshot = pair.witness.snapshot();
+        assert_eq!(has_secret(&snapshot), check == 1);
+        assert_eq!(State::restore_as(Some(&pair.key), &snapshot).as_ref(), Ok(&pair.full));
+        pair.witness = State::restore(&snapshot).unwrap();
+        assert_eq!(pair.witness.hash(), pair.full.hash());
+    }
+}
+
+#[test]
+fn witness_and_full_member_agree_on_refused_and_damaged_patches() {
+    let (mut pair, owner) = Pair::new();
+    pair.change_key();
+    let before = pair.full.ike_sa(IKE).cloned();
+    let patch = |spi, bytes: &[u8]| StateChange::PatchIkeSa { spi, patch: bytes.into() };
+
+    let too_long = [0; limits::IKE_PATCH_BYTES_MAX + 1];
+    for refused in [patch(IkeSpi(9), &[0, 0, 8]), patch(IKE, &too_long)] {
+        pair.apply(&Command::Ike { owner, changes: vec![patch(IKE, &[0, 0, 8]), refused] });
+        assert_eq!(pair.full.ike_sa(IKE), before.as_ref());
+    }
+
+    pair.apply(&Command::Ike { owner, changes: vec![patch(IKE, &[9])] });
+    assert!(pair.full.ike_sa(IKE).unwrap().state.is_empty());
+
+    pair.apply(&Command::Ike { owner, changes: vec![put_ike(IKE)] });
+    assert_eq!(pair.full.ike_sa(IKE), before.as_ref());
+    assert_eq!(before.unwrap().patch_to(&vec![SECRET; 63].into()), None);
+}

@@ -92,7 +92,7 @@ impl Adoption {
     /// Returns the owner and epoch that an SA record will belong to once all proposed log entries
     /// are applied.
     fn pending_owner(&self, record: RecordName, owner: Owner, state: &State) -> Owner {
-        if self.touched.contains_key(&record) {
+        if self.has_pending_change(record) {
             return owner;
         }
         state.ownership(record).map_or(owner, |standing| standing.owner)
@@ -111,7 +111,7 @@ impl Adoption {
         let mut put = BTreeSet::new();
         for change in changes {
             match change {
-                StateChange::PutIkeSa { spi, .. } => {
+                StateChange::PutIkeSa { spi, .. } | StateChange::PatchIkeSa { spi, .. } => {
                     put.insert(RecordName::Ike(*spi));
                 }
                 StateChange::PutChildSa { parameters, .. } => {
@@ -153,6 +153,10 @@ impl Adoption {
             self.touched.insert(*record, id.index);
         }
         self.touched_by.push_back((id.index, records));
+    }
+
+    pub(crate) fn has_pending_change(&self, record: RecordName) -> bool {
+        self.touched.contains_key(&record)
     }
 
     /// Notes that a Raft log entry that this owner proposed was applied or rejected.
@@ -352,9 +356,9 @@ pub(crate) fn records_of(changes: &[StateChange]) -> Vec<RecordName> {
 fn record_of(change: &StateChange) -> Option<RecordName> {
     Some(match change {
         StateChange::Session(_) => return None,
-        StateChange::PutIkeSa { spi, .. } | StateChange::DeleteIkeSa { spi, .. } => {
-            RecordName::Ike(*spi)
-        }
+        StateChange::PutIkeSa { spi, .. }
+        | StateChange::PatchIkeSa { spi, .. }
+        | StateChange::DeleteIkeSa { spi, .. } => RecordName::Ike(*spi),
         StateChange::PutChildSa { parameters, .. } => RecordName::Child(parameters.inbound_spi),
         StateChange::RedirectChildSa { inbound_spi, .. }
         | StateChange::ReserveNumbers { inbound_spi, .. }

@@ -34,6 +34,7 @@ mod full_tunnel;
 mod groups;
 mod handover;
 mod health;
+mod idle_tunnels;
 mod initiating;
 mod invariants;
 mod ipv6;
