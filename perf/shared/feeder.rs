@@ -29,7 +29,7 @@ use std::time::Duration;
 const HELD_PER_WORKER: u64 = 50_000;
 
 /// The smallest grant of sequence numbers. A faster SA gets a second of its traffic.
-const GRANT_PACKETS_MIN: f64 = 1_024.0;
+const GRANT_PACKETS_MIN: f64 = 65_536.0;
 
 /// The feeder's sleep, during which the standbys can use its CPU.
 const TICK: Duration = Duration::from_micros(150);

@@ -361,8 +361,7 @@ impl Sas {
         let used = next.saturating_sub(1);
         let carried = self.volumes.usage(child, Direction::Outbound, used, bytes);
         let wear = life.state(&carried, spi).max(sequence_number_state(granted, esn));
-        let doublings = steps::doublings(self.grants.demand.per_s(now));
-        let step = Step { rate_pps, doublings };
+        let step = Step { rate_pps, reserve: child.outbound_reserve };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
         let packets = life.grant(&carried, granted, saturating_u32(step.outbound() + refill));

@@ -6,12 +6,16 @@ pub const GRANT_BATCH_MS: u64 = 2;
 
 /// The rate of requests for ESP sequence numbers, per second, from which batches take longer. A log
 /// entry costs the controller as much as dozens of requests.
-pub const GRANTS_PER_S_BUSY: u64 = 2_000;
+pub const GRANTS_PER_S_BUSY: u64 = 100;
+
+/// The value of [`GRANTS_PER_S_BUSY`] in simulations with small limits, whose grants are tiny.
+pub const GRANTS_PER_S_BUSY_SMALL: u64 = 2_000;
 
 /// The number of requests that such a batch waits for.
 pub const GRANTS_PER_BUSY_BATCH: u64 = 256;
 
-/// The longest time for which such a batch waits.
+/// The longest time for which such a batch waits. A slow SA may jump to a worker's full rate
+/// meanwhile, so this time and a commit of 25 ms must fit into the 50 ms that its reserve lasts.
 pub const GRANT_BUSY_BATCH_MS: u64 = 10;
 
 /// A request does not wait for such a long batch if the SA's remaining numbers last for less than this
@@ -25,17 +29,6 @@ pub const GRANT_URGENT_MS: u64 = 5;
 /// The shortest time between a log entry that reserves ESP sequence numbers and an urgent one that
 /// follows it. It limits the entries that peers can cause to 4000 a second.
 pub const GRANT_URGENT_PAUSE_US: u64 = 250;
-
-/// The rate of requests for ESP sequence numbers, per second, up to which each SA reserves only as
-/// many numbers as its packet rate needs. Above it, reservations grow.
-pub const GRANTS_PER_S_RELAXED: u64 = 100_000;
-
-/// The number of further grant requests per second, above [`GRANTS_PER_S_RELAXED`], for which the
-/// smallest grant of ESP sequence numbers doubles.
-pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
-
-/// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
-pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
 /// The time after which an unanswered request for ESP sequence numbers is assumed lost and
 /// repeated.

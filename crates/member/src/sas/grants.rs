@@ -9,7 +9,7 @@
 use crate::limits;
 use crate::rate::Rate;
 use crate::sas::steps::{OUTBOUND_PACKETS_MIN, saturating_u32};
-use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
+use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated, small};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(crate) struct Grants {
     /// The number of outbound ESP sequence numbers that each SA still has to skip at its peer's
     /// request.
     skipping: BTreeMap<Spi, u64>,
-    pub(crate) demand: Rate,
+    demand: Rate,
     flush_at: Nanos,
     /// The earliest time for proposing a batch with an urgent request for sequence numbers.
     urgent_at: Nanos,
@@ -152,7 +152,7 @@ impl Grants {
 
 /// Returns the pause between two batches at a rate of `per_s` requests.
 fn batch_ms(per_s: u64) -> u64 {
-    if per_s < limits::GRANTS_PER_S_BUSY {
+    if per_s < small(limits::GRANTS_PER_S_BUSY, limits::GRANTS_PER_S_BUSY_SMALL) {
         return limits::GRANT_BATCH_MS;
     }
 
@@ -242,13 +242,13 @@ mod tests {
 
     #[test]
     fn frequent_sequence_number_requests_share_fewer_log_entries() {
-        let entries = [1_000, 20_000, 200_000].map(|per_s| after_a_second_of(per_s).1);
-        assert_eq!(entries, [250, 50, 250]);
+        let entries = [50, 1_000, 20_000, 200_000].map(|per_s| after_a_second_of(per_s).1);
+        assert_eq!(entries, [25, 50, 50, 250]);
     }
 
     #[test]
     fn request_of_an_sa_with_few_numbers_left_does_not_wait_for_a_long_batch() {
-        let step = Step { rate_pps: 100_000, doublings: 0 };
+        let step = Step { rate_pps: 100_000, reserve: 0 };
         let urgencies = [500, 1_500, 50_000].map(|left| step.urgency(left));
         assert_eq!(urgencies, [Urgency::Now, Urgency::Soon, Urgency::Later]);
 

@@ -1,5 +1,4 @@
-//! Decides how many outbound ESP sequence numbers are granted to an SA in one log entry. When the
-//! requests approach what the controller can handle, the smallest grant grows.
+//! Decides how many outbound ESP sequence numbers are granted to an SA in one log entry.
 
 use crate::limits;
 use holdfast_cluster::{numbers, small};
@@ -7,16 +6,15 @@ use holdfast_cluster::{numbers, small};
 /// The fewest outbound ESP sequence numbers that an SA requests at a time.
 pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
 
+/// The divisor that makes an SA's smallest grant a share of its reserve: 65,536 numbers, unless a
+/// volume lifetime has limited the reserve. A failover skips the reserve and at most two such grants,
+/// so the grants add at most an eighth to the numbers that a failover uses up.
+const RESERVE_PARTS: u32 = 16;
+
 /// The smallest grant of sequence numbers, and the largest outbound grant, in simulations with
 /// small limits.
 const SMALL_PACKETS_MIN: u64 = 8;
 const SMALL_PACKETS_MAX: u64 = 16;
-
-/// Returns how many times the smallest grant is doubled at a rate of `per_s` requests.
-pub(crate) fn doublings(per_s: u64) -> u64 {
-    let excess = per_s.saturating_sub(limits::GRANTS_PER_S_RELAXED);
-    excess.div_ceil(limits::GRANTS_PER_S_PER_DOUBLING).min(limits::GRANT_DOUBLINGS_MAX)
-}
 
 /// The batch for which a request for sequence numbers can wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,16 +31,16 @@ pub(crate) enum Urgency {
 pub(crate) struct Step {
     /// The SA's rate in packets per second, as its worker measured it.
     pub(crate) rate_pps: u64,
-    /// The number of times that the smallest grant of ESP sequence numbers is doubled because the
-    /// rate of requests is high; see [`doublings`].
-    pub(crate) doublings: u64,
+    /// The SA's [reserve](holdfast_cluster::ChildRecord::outbound_reserve).
+    pub(crate) reserve: u32,
 }
 
 impl Step {
-    /// Returns the number of outbound sequence numbers to request: a second of traffic, so that
-    /// even many SAs make few entries.
+    /// Returns the number of outbound sequence numbers to request: at least a second of traffic, so
+    /// that even many SAs make few entries.
     pub(crate) fn outbound(self) -> u64 {
-        let least = small(OUTBOUND_PACKETS_MIN << self.doublings, SMALL_PACKETS_MIN);
+        let share = u64::from(self.reserve / RESERVE_PARTS);
+        let least = small(share.max(OUTBOUND_PACKETS_MIN), SMALL_PACKETS_MIN);
         let most = small(numbers::GRANT_PACKETS_MAX, SMALL_PACKETS_MAX);
         self.rate_pps.max(least).min(most)
     }
@@ -70,31 +68,23 @@ pub(crate) fn saturating_u32(packets: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rate::Rate;
+    use crate::sas::volume::VolumeLifetime;
 
-    use holdfast_packet::Nanos;
-
-    fn step(rate_pps: u64) -> Step {
-        Step { rate_pps, doublings: 0 }
+    fn outbound(rate_pps: u64, life: VolumeLifetime) -> u64 {
+        Step { rate_pps, reserve: life.reserve(numbers::OUTBOUND_RESERVE_PACKETS) }.outbound()
     }
 
     #[test]
     fn sequence_number_reservations_scale_with_the_packet_rate_up_to_the_largest_grant() {
-        assert_eq!(step(10).outbound(), 1_024);
-        assert_eq!(step(20_000).outbound(), 20_000);
-        assert_eq!(step(10_000_000).outbound(), 1 << 22);
-        assert_eq!(Step { doublings: 3, ..step(10) }.outbound(), 8_192);
+        let grants = [10, 200_000, 10_000_000].map(|pps| outbound(pps, VolumeLifetime::NONE));
+        assert_eq!(grants, [65_536, 200_000, 1 << 22]);
     }
 
     #[test]
-    fn sequence_number_reservations_grow_only_while_their_request_rate_is_too_high() {
-        let after_a_second_of = |per_s: u64| {
-            let mut demand = Rate::default();
-            (1..=500).for_each(|turn| demand.add(Nanos::from_ms(2 * turn), per_s / 500));
-            [1_000, 1_300].map(|ms| doublings(demand.per_s(Nanos::from_ms(ms))))
-        };
-        assert_eq!(after_a_second_of(95_000), [0, 0]);
-        assert_eq!(after_a_second_of(128_000), [3, 0]);
-        assert_eq!(after_a_second_of(1_000_000), [6, 0]);
+    fn volume_lifetime_limits_the_smallest_grant() {
+        let smallest = |packets, bytes| outbound(10, VolumeLifetime { packets, bytes });
+        assert_eq!(smallest(1_000_000, 0), 1_024);
+        assert_eq!(smallest(160_000_000, 0), 10_000);
+        assert_eq!(smallest(0, 9_600_000_000), 10_000);
     }
 }
