@@ -4,9 +4,9 @@ use holdfast_datapath::PollResult;
 use holdfast_packet::Nanos;
 use std::time::Duration;
 
-/// The number of empty polls before an idle worker thread first sleeps. They take tens of
-/// microseconds, which is longer than the gaps within a burst.
-const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
+/// The time from its first empty poll until an idle worker thread first sleeps, which is longer than
+/// the gaps within a burst.
+const SPIN_US: u64 = 50;
 /// The time without packets after which a worker on the active node counts as idle, if its ports
 /// cannot wake it and must be polled.
 const IDLE_AFTER_MS: u64 = 20;
@@ -74,7 +74,8 @@ pub(super) enum PortWakeup {
 #[derive(Debug)]
 pub(super) struct Idle {
     policy: IdlePolicy,
-    empty_polls: u32,
+    /// The end of the spinning, once a poll after the last packet has been empty.
+    spins_until: Option<Nanos>,
     last_packet: Nanos,
     /// The time until which arriving packets count as stray traffic, such as health probes, after
     /// which the worker may sleep again at once.
@@ -83,13 +84,13 @@ pub(super) struct Idle {
 
 impl Idle {
     pub(super) const fn new(policy: IdlePolicy, now: Nanos) -> Self {
-        Self { policy, empty_polls: 0, last_packet: now, strays_until: Nanos::ZERO }
+        Self { policy, spins_until: None, last_packet: now, strays_until: Nanos::ZERO }
     }
 
     /// Returns the pause that a worker thread takes after polling its ports at `now`.
     pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: PortWakeup) -> Pause {
         if poll.packets > 0 {
-            self.empty_polls = 0;
+            self.spins_until = None;
             if now.ms_since(self.last_packet) >= STRAY_MS {
                 self.strays_until = now.plus_ms(STRAY_MS);
             }
@@ -97,8 +98,8 @@ impl Idle {
             return Pause::None;
         }
         let IdlePolicy::Adaptive { sleep_us } = self.policy else { return Pause::Relax };
-        self.empty_polls = self.empty_polls.saturating_add(1);
-        if self.empty_polls < EMPTY_POLLS_BEFORE_SLEEP {
+        // Counting from `last_packet` would leave no time after a long burst.
+        if now < *self.spins_until.get_or_insert(now.plus_us(SPIN_US)) {
             return Pause::Relax;
         }
         if ports == PortWakeup::Supported && self.last_packet < self.strays_until {
@@ -153,30 +154,25 @@ mod tests {
     }
 
     #[test]
-    fn worker_sleeps_after_many_empty_polls_and_stops_sleeping_after_a_packet() {
+    fn worker_spins_for_the_same_time_after_each_packet_however_long_a_poll_takes() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
-        let first_sleep = (1..1_000).find(|_| {
-            sleep_us(idle.after_poll(Nanos(1), found(0, true), PortWakeup::Unsupported)).is_some()
-        });
-        assert_eq!(first_sleep, Some(EMPTY_POLLS_BEFORE_SLEEP));
-        assert_eq!(
-            sleep_us(idle.after_poll(Nanos(2), found(0, true), PortWakeup::Unsupported)),
-            Some(50),
-            "and goes on"
-        );
-        assert_eq!(idle.after_poll(Nanos(3), found(1, true), PortWakeup::Unsupported), Pause::None);
-        assert_eq!(
-            idle.after_poll(Nanos(4), found(0, true), PortWakeup::Unsupported),
-            Pause::Relax
-        );
+        let mut pause = |us, packets| {
+            idle.after_poll(Nanos::ZERO.plus_us(us), found(packets, true), PortWakeup::Unsupported)
+        };
+        for (start, poll_us) in [(0, 1), (1_000, 25)] {
+            assert_eq!(pause(start, 64), Pause::None);
+            let first_empty = start + 300;
+            let mut polls = (first_empty..start + 900).step_by(poll_us);
+            let first_sleep = polls.find(|us| pause(*us, 0) != Pause::Relax);
+            assert_eq!(first_sleep, Some(first_empty + SPIN_US));
+            assert_eq!(sleep_us(pause(start + 900, 0)), Some(50), "and goes on");
+        }
     }
 
     #[test]
     fn idle_worker_of_the_active_member_lengthens_its_sleep_slightly() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
-        for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
-            idle.after_poll(Nanos::ZERO, found(0, true), PortWakeup::Unsupported);
-        }
+        idle.after_poll(Nanos::ZERO, found(0, true), PortWakeup::Unsupported);
         assert_eq!(
             sleep_us(idle.after_poll(Nanos::from_ms(19), found(0, true), PortWakeup::Unsupported)),
             Some(50)
@@ -199,9 +195,7 @@ mod tests {
     fn worker_of_the_active_member_sleeps_long_only_if_its_ports_wake_it_reliably() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
-        for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
-            pause(0, PortWakeup::Supported);
-        }
+        pause(0, PortWakeup::Supported);
         let us = Duration::from_micros;
         assert_eq!(pause(100, PortWakeup::Supported), Pause::Sleep(us(50)));
         assert_eq!(pause(1_000, PortWakeup::Supported), Pause::Watch(us(500)));
@@ -215,8 +209,9 @@ mod tests {
         let mut pause_after_frame = |ms| {
             let now = Nanos::from_ms(ms);
             idle.after_poll(now, found(1, true), PortWakeup::Supported);
-            let empty = |_| idle.after_poll(now, found(0, true), PortWakeup::Supported);
-            (0..EMPTY_POLLS_BEFORE_SLEEP).map(empty).find(|pause| *pause != Pause::Relax)
+            let empty =
+                |us| idle.after_poll(now.plus_us(us), found(0, true), PortWakeup::Supported);
+            (0..=SPIN_US).map(empty).find(|pause| *pause != Pause::Relax)
         };
         for ms in 250..255 {
             assert_eq!(pause_after_frame(ms), Some(Pause::Watch(Duration::from_millis(20))));
@@ -240,6 +235,8 @@ mod tests {
             )) {
                 sleeps_us.push(us);
                 now = now.plus_us(u64::try_from(us).unwrap());
+            } else {
+                now = now.plus_us(1);
             }
         }
         assert!(sleeps_us.len() <= 220, "{} wake-ups", sleeps_us.len());

@@ -41,6 +41,8 @@ pub(super) trait Polled {
     /// Tells the worker that its ports could have woken it between its last poll and `time`, so
     /// that no received frame waited unnoticed during that sleep.
     fn watched_until(&mut self, time: Nanos);
+    /// Tells the worker that a port has ended its sleep.
+    fn expect_frames(&mut self);
 }
 
 impl Polled for PortWorker {
@@ -54,6 +56,10 @@ impl Polled for PortWorker {
 
     fn watched_until(&mut self, time: Nanos) {
         Self::watched_until(self, time);
+    }
+
+    fn expect_frames(&mut self) {
+        Self::expect_frames(self);
     }
 }
 
@@ -376,6 +382,7 @@ fn run(worker: &mut impl Polled, policy: IdlePolicy, shared: &Shared, signals: &
         wakes_at.store(end.0, Ordering::Relaxed);
         if sleep.sleep_for(time, watching) {
             ports = PortWakeup::JustWoke;
+            worker.expect_frames();
         }
         // A frame or another worker may have ended the sleep early.
         let woke = clock::now().min(end);
@@ -401,6 +408,8 @@ mod tests {
         }
 
         fn watched_until(&mut self, _: Nanos) {}
+
+        fn expect_frames(&mut self) {}
     }
 
     #[test]
@@ -430,14 +439,16 @@ mod tests {
         assert!(parse_stat(&own).is_some_and(|own| own.runnable));
     }
 
+    fn has_slept(shared: &Shared) -> bool {
+        shared.wakes_at.load(Ordering::Relaxed) > 0
+    }
+
     #[test]
     fn a_sleep_that_ends_early_no_longer_excuses_the_worker_from_polling() {
         let shared = Shared::new(0, [Sleep::new(Vec::new()).unwrap()].into());
         let wake: Arc<dyn Fn() + Send + Sync> = Arc::new(|| {});
-        let mut polls = 0;
         let mut poll = |_| {
-            polls += 1;
-            shared.stop.store(polls == 500, Ordering::Relaxed);
+            shared.stop.store(has_slept(&shared), Ordering::Relaxed);
             shared.sleep().interrupt();
             PollResult::default()
         };
@@ -460,7 +471,7 @@ mod tests {
         let mut polls = 0;
         let mut poll = |_| {
             polls += 1;
-            shared.stop.store(polls == 500, Ordering::Relaxed);
+            shared.stop.store(polls >= 500 && has_slept(&shared), Ordering::Relaxed);
             PollResult {
                 packets: 0,
                 events_pushed: polls == 7,
@@ -482,7 +493,7 @@ mod tests {
             before < wakes_at && wakes_at <= clock::now(),
             "the last sleep was announced and has ended"
         );
-        assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 3), "each bell rings once");
+        assert_eq!(wakes.load(Ordering::Relaxed), 3, "each bell rings once");
         // This hangs unless the second worker was woken.
         shared.sleeps[1].sleep_for(std::time::Duration::from_secs(86_400), true);
     }

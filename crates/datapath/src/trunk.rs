@@ -93,9 +93,9 @@ impl<P: Port> TrunkPort<P> {
         (outside, inside)
     }
 
-    /// Exchanges the NIC's queue for `other`, which must have the same MAC address and MTU.
-    pub fn swap_queue(&mut self, other: &mut P) {
-        self.with(|nic| std::mem::swap(&mut nic.port, other));
+    /// Runs `act` on the NIC's queue. A replacement must have the same MAC address and MTU.
+    pub fn with_queue(&mut self, act: impl FnOnce(&mut P)) {
+        self.with(|nic| act(&mut nic.port));
     }
 
     /// Runs the closure `act` on the NIC that the VLAN ports share. Returns `None` only if an

@@ -34,6 +34,7 @@ mod claims;
 mod cluster_ports;
 mod detour;
 mod device;
+mod device_watch;
 mod filter;
 mod forwarded_ports;
 mod host_link;

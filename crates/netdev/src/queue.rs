@@ -4,6 +4,7 @@
 
 use crate::Losses;
 use crate::cluster_ports::ClusterPorts;
+use crate::device_watch::DeviceWatch;
 use crate::host_link::HostPort;
 use crate::packet_ring::{PacketRing, RingWatch, Slot};
 use crate::port_ages::PortAges;
@@ -17,6 +18,7 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 /// The size of the longest merged packet (BIG TCP) with its virtio and Ethernet headers.
 pub(crate) const LONG_BYTES: usize = HEADER_LEN + ethernet::HEADER_LEN + 8 * u16::MAX as usize;
@@ -42,6 +44,8 @@ pub struct Queue {
     pub(crate) from_host: Option<Arc<HostPort>>,
     /// The source of the merged frames that are kept from the ring.
     pub(crate) tap: Option<OwnedFd>,
+    host_watch: DeviceWatch,
+    tap_watch: DeviceWatch,
     /// The last frame that did not go directly from a ring into a buffer, behind its virtio header.
     long: Box<[u8]>,
     /// The packets in `long` that did not fit into the last burst.
@@ -121,6 +125,8 @@ impl Queue {
             to_host,
             from_host,
             tap,
+            host_watch: DeviceWatch::default(),
+            tap_watch: DeviceWatch::default(),
             long,
             merged,
             sources: [Source::Ring, Source::Host, Source::Tap],
@@ -169,15 +175,23 @@ impl Queue {
         Ok(all)
     }
 
+    /// Makes the next [`Self::receive`] look at every source. Call this when [`Self::readiness`] has
+    /// ended a sleep.
+    pub const fn expect_frames(&mut self) {
+        self.host_watch.check_soon();
+        self.tap_watch.check_soon();
+    }
+
     /// Appends frames to `into`, as they would appear on a wire, and returns their number. `alloc`
-    /// returns a buffer of a given length.
+    /// returns a buffer of a given length. A frame that does not come from the ring may be left
+    /// for a later call.
     pub fn receive<B: PacketBuf>(
         &mut self,
         into: &mut ArrayVec<B, BURST>,
         alloc: impl FnMut(usize) -> Option<B>,
     ) -> usize {
         let Self { ring, from_host, tap, long, merged, sources, mac, mtu, losses, .. } = self;
-        let before = into.len();
+        let (before, now) = (into.len(), Instant::now());
         let mut burst = Burst { frames: into, alloc, mtu: *mtu, losses };
         burst.split(merged, long);
         sources.rotate_left(1);
@@ -190,12 +204,15 @@ impl Queue {
                     }
                     Source::Host => from_host
                         .as_ref()
-                        .and_then(|host| read_host(&host.tun, *mac, long))
+                        .and_then(|host| {
+                            self.host_watch
+                                .read(now, &host.tun, || read_host(&host.tun, *mac, long))
+                        })
                         .map(|message| *merged = burst.add(message))
                         .is_some(),
                     Source::Tap => tap
                         .as_ref()
-                        .and_then(|tap| read_tap(tap, long))
+                        .and_then(|tap| self.tap_watch.read(now, tap, || read_tap(tap, long)))
                         .map(|message| *merged = burst.add(message))
                         .is_some(),
                 };

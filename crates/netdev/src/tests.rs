@@ -131,6 +131,7 @@ impl Site {
     fn received(&mut self) -> Vec<Vec<u8>> {
         let (mut frames, mut burst) = (Vec::new(), ArrayVec::new());
         for queue in &mut self.queues {
+            queue.expect_frames();
             while queue.receive(&mut burst, |len| Some(HeapBuf::from_frame(&vec![0; len]))) > 0 {
                 frames.extend(burst.drain(..).map(HeapBuf::into_vec));
             }

@@ -130,6 +130,13 @@ impl PortWorker {
         queue
     }
 
+    /// Makes the next poll look for frames everywhere, because a port has ended the worker's sleep.
+    pub fn expect_frames(&mut self) {
+        for side in [Side::Outside, Side::Inside] {
+            self.0.port_mut(side).0.expect_frames();
+        }
+    }
+
     /// See [`Worker::sent_at`].
     #[inline]
     pub fn sent_at(&self) -> Option<Nanos> {

@@ -90,17 +90,30 @@ impl Port for AnyQueue {
 /// A port whose queues can be taken away for a repair.
 pub(crate) trait Repairable: Port<Buf = Mbuf> {
     fn swap(&mut self, other: &mut AnyQueue);
+
+    /// See [`Queue::expect_frames`]. A DPDK port looks for frames in every poll.
+    fn expect_frames(&mut self) {}
 }
 
 impl Repairable for AnyQueue {
     fn swap(&mut self, other: &mut AnyQueue) {
         std::mem::swap(self, other);
     }
+
+    fn expect_frames(&mut self) {
+        if let Self::Shared { queue, .. } = self {
+            queue.expect_frames();
+        }
+    }
 }
 
 impl Repairable for TrunkPort<AnyQueue> {
     fn swap(&mut self, other: &mut AnyQueue) {
-        self.swap_queue(other);
+        self.with_queue(|queue| queue.swap(other));
+    }
+
+    fn expect_frames(&mut self) {
+        self.with_queue(AnyQueue::expect_frames);
     }
 }
 

@@ -317,3 +317,24 @@ fn only_hosts_without_a_socket_make_room_for_further_hosts() {
         expect_route("10.80.0.0", route);
     }
 }
+
+#[test]
+fn machines_packet_reaches_a_worker_that_never_sleeps_although_the_ring_fills_every_burst() {
+    let mut site = site();
+    let flood = [vec![0; 10], site.framed(&datagram(OWN, 4_500))].concat();
+    let mut poll_under_load = || {
+        (0..holdfast_packet::BURST).for_each(|_| _ = rustix::io::write(&site.wire, &flood));
+        let mut frames = Vec::new();
+        for queue in &mut site.queues {
+            let mut burst = ArrayVec::new();
+            queue.receive(&mut burst, |len| Some(HeapBuf::from_frame(&vec![0; len])));
+            frames.extend(burst.into_iter().map(HeapBuf::into_vec));
+        }
+        frames
+    };
+    (0..3).for_each(|_| _ = poll_under_load());
+
+    listen(53).send_to(b"from the machine", (PEER, 9)).unwrap();
+    let mut frames = (0..100).flat_map(|_| poll_under_load());
+    assert!(frames.any(|it| it.ends_with(b"from the machine")));
+}
