@@ -7,7 +7,7 @@ use crate::host_link::{HostLink, accept_probes};
 use crate::host_ports::Reservation;
 use crate::netlink::Route;
 use crate::port_guard::PortGuard;
-use crate::sockets::{self, Socket};
+use crate::sockets::{Socket, SocketWatch};
 use crate::stray_ike::{IkeWatch, StrayIke};
 use crate::{Claims, Interface, OwnSpis, cannot, device, netlink};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
@@ -62,6 +62,7 @@ pub struct Keeper {
     reservation: Reservation,
     rules: Rules,
     guard: Option<PortGuard>,
+    pub(crate) sockets: SocketWatch,
     pub(crate) ike_watch: Option<IkeWatch>,
     /// The inputs from which `rules` were derived, unless the last update failed.
     applied: Option<(Claims, Machine)>,
@@ -81,6 +82,7 @@ impl Keeper {
             reservation,
             rules,
             guard,
+            sockets: SocketWatch::new(Instant::now()),
             ike_watch: None,
             applied: None,
             next_expiry,
@@ -181,7 +183,10 @@ impl Keeper {
 
         let reserved = self.reservation.follow(claims.host_ports.as_ref());
         self.cluster_ports.set(&claims.cluster_ports);
-        let sockets = sockets::all();
+        let now = Instant::now();
+        let needs_connections = self.filter_needs_connections(claims)
+            || self.host.as_ref().is_some_and(|it| it.routes().needs_connections(now));
+        let sockets = self.sockets.review(now, needs_connections);
         let filtered =
             self.update_filter(claims, &sockets).map_err(cannot("update the packet filter"));
         if let (Some(watch), Some((_, machine))) = (&mut self.ike_watch, &self.applied) {
@@ -204,15 +209,25 @@ impl Keeper {
         self.host.as_ref().map_or(Ok(()), |host| accept_probes(host.index, addresses))
     }
 
-    fn update_filter(&mut self, claims: &Claims, sockets: &[Socket]) -> io::Result<()> {
-        let sockets = sockets.iter().filter(|it| {
-            (it.local.ip() == self.own || it.local.ip().is_unspecified())
-                && claims
-                    .host_ports
-                    .iter()
-                    .chain(&claims.tcp_ports)
-                    .any(|ports| ports.contains(&it.local.port()))
+    /// Returns whether a socket has one of the claimed ports of the machine's own address.
+    fn is_on_claimed_port(&self, claims: &Claims, socket: &Socket) -> bool {
+        let mut claimed = claims.host_ports.iter().chain(&claims.tcp_ports);
+        (socket.local.ip() == self.own || socket.local.ip().is_unspecified())
+            && claimed.any(|ports| ports.contains(&socket.local.port()))
+    }
+
+    /// Returns whether ports are about to be claimed, or whether a TCP connection holds a claimed
+    /// port. A connection that begins later is recorded by the egress program.
+    fn filter_needs_connections(&self, claims: &Claims) -> bool {
+        let has_same_ports = self.applied.as_ref().is_some_and(|(applied, _)| {
+            applied.host_ports == claims.host_ports && applied.tcp_ports == claims.tcp_ports
         });
+        !has_same_ports
+            || self.sockets.connections().iter().any(|it| self.is_on_claimed_port(claims, it))
+    }
+
+    fn update_filter(&mut self, claims: &Claims, sockets: &[Socket]) -> io::Result<()> {
+        let sockets = sockets.iter().filter(|it| self.is_on_claimed_port(claims, it));
         let sockets = sockets.map(|it| (it.protocol, it.local.port())).collect();
         let mut addresses = netlink::addresses()?;
         // Google Cloud's guest agent gives the machine addresses in the form of local routes.

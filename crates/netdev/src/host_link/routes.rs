@@ -36,6 +36,8 @@ const HOSTS_MAX: usize = 65_536;
 const IDLE_HOSTS_MAX: usize = 4_096;
 /// The time for which a silent host without a socket keeps its route, at least half of it.
 pub(crate) const HOST_LIFETIME: Duration = Duration::from_secs(300);
+/// The time in which a new host is expected to open its connection. It spans two reviews.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 /// The limit on the listening ports that get a rule. The lowest ones do.
 const LISTENERS_MAX: usize = 256;
 /// The longest prefix of a route that only summarizes other networks, among which peers may be.
@@ -204,6 +206,15 @@ impl Routes {
         self.hosts.remove(&host);
         // The next review repeats what fails here.
         self.to_host(host).for_each(|it| _ = it.set(false));
+    }
+
+    /// Returns whether [`Self::expire`] needs current TCP connections, because a host without a known
+    /// socket is new or could lose its route.
+    pub(crate) fn needs_connections(&self, now: Instant) -> bool {
+        let is_undecided =
+            |host: &Host| now < host.seen + CONNECT_TIME || now >= host.seen + HOST_LIFETIME;
+        self.hosts.len() >= IDLE_HOSTS_MAX
+            || self.hosts.values().any(|host| !host.has_socket && is_undecided(host))
     }
 
     /// Forgets the hosts that no connection contains, and the hosts that have been silent for too

@@ -338,3 +338,17 @@ fn machines_packet_reaches_a_worker_that_never_sleeps_although_the_ring_fills_ev
     let mut frames = (0..100).flat_map(|_| poll_under_load());
     assert!(frames.any(|it| it.ends_with(b"from the machine")));
 }
+
+#[test]
+fn host_without_a_socket_needs_a_scan_only_when_it_is_new_or_about_to_lose_its_route() {
+    let mut site = site();
+    let needs_scan = |site: &Site, later| {
+        site.keeper.host.as_ref().unwrap().routes().needs_connections(Instant::now() + later)
+    };
+    assert!(!needs_scan(&site, HOST_LIFETIME));
+    let before = Instant::now();
+    site.visit(FAR);
+    assert!(site.keeper.host.as_ref().unwrap().routes().needs_connections(before));
+    assert!(!needs_scan(&site, HOST_LIFETIME / 2));
+    assert!(needs_scan(&site, HOST_LIFETIME));
+}

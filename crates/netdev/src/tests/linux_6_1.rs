@@ -22,7 +22,7 @@ mkdir /dev/net /dev/lib; ln -s /usr/lib/uml/modules /dev/lib/modules
 mknod /dev/null c 1 3; mknod /dev/net/tun c 10 200
 modprobe -d /dev -a ipv6 veth tun sch_ingress cls_bpf";
 
-const TESTS: [&str; 7] = [
+const TESTS: [&str; 9] = [
     "ike_ports::kernel_flow_",
     "esp::joined_esp_",
     "ports::new_socket_",
@@ -30,6 +30,8 @@ const TESTS: [&str; 7] = [
     "host::clear_",
     "port_guard_keeps_",
     "ports::nat_port_",
+    "ports::tcp_sockets_",
+    "ports::tcp_connections_",
 ];
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests of the ports that source NAT shares with the machine.
 
 use super::*;
+use std::net::{Ipv6Addr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 #[test]
 fn nat_port_is_taken_from_the_kernel_from_its_first_packet_until_its_mapping_ends() {
@@ -96,4 +98,50 @@ fn new_socket_on_a_busy_nat_port_gets_its_replies_until_a_peer_uses_the_same_flo
     let request = frame::ethernet_frame(NEIGHBOUR_MAC, site.interface.mac(), &request);
     site.queues[0].send(&mut ArrayVec::from_iter([HeapBuf::from_frame(&request)]));
     assert_eq!(receivers(&mut site), ["holdfast"; 2]);
+}
+
+fn tcp_ports_of_machine(site: &mut Site, claims: &Claims) -> Vec<u16> {
+    site.keeper.apply(claims).unwrap();
+    site.keeper.machine_ports().filter(|it| it.0 == ipv4::PROTOCOL_TCP).map(|it| it.1).collect()
+}
+
+#[test]
+fn tcp_sockets_keep_their_ports_with_and_without_sock_diag() {
+    let mut site = Site::new();
+    sh("ip link set lo up");
+    let without_nat = Claims { host_ports: None, ..claims() };
+    for (has_diag, port) in [(true, 61_001), (false, 61_002)] {
+        site.keeper.sockets.has_diag = has_diag;
+        let mut is_kept = |claims: &Claims| tcp_ports_of_machine(&mut site, claims).contains(&port);
+        assert!(!is_kept(&claims()));
+        let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap();
+        assert!(is_kept(&claims()));
+
+        let _client = TcpStream::connect((OWN, port)).unwrap();
+        let _server = listener.accept().unwrap();
+        drop(listener);
+        assert!(is_kept(&claims()), "the connection outlives its listener");
+        assert!(!is_kept(&without_nat));
+        assert!(is_kept(&claims()));
+    }
+}
+
+#[test]
+fn tcp_connections_are_scanned_only_when_ports_are_claimed_or_the_last_scan_is_old() {
+    let mut site = Site::new();
+    sh("ip link set lo up");
+    let addresses = ["192.0.2.10:22", "0.0.0.0:23", "[::]:24", "[::1]:25", "[::ffff:127.0.0.1]:26"];
+    let _listeners = addresses.map(|it| TcpListener::bind(it).unwrap());
+    site.keeper.apply(&claims()).unwrap();
+
+    let first = TcpStream::connect((OWN, 22)).unwrap();
+    site.keeper.apply(&claims()).unwrap();
+    assert!(site.keeper.sockets.connections().is_empty());
+    let port = first.local_addr().unwrap().port();
+    let moved = Claims { host_ports: Some(port..=port), ..claims() };
+    assert_eq!(tcp_ports_of_machine(&mut site, &moved), [port]);
+
+    let second = TcpStream::connect((OWN, 22)).unwrap();
+    let later = site.keeper.sockets.review(Instant::now() + Duration::from_secs(30), false);
+    assert!(later.iter().any(|it| it.local == second.local_addr().unwrap()));
 }
