@@ -1,6 +1,7 @@
 //! The outer and inner addresses of peers: NAT, mobility, address pools and conflicts.
 
 pub(crate) mod claims;
+mod forced_udp;
 pub(crate) mod local_end;
 pub(crate) mod mobike;
 pub(crate) mod nat;

@@ -21,6 +21,7 @@ mod dpd;
 mod eap;
 mod early_records;
 mod flows;
+mod forced_udp;
 mod groups;
 mod hostile;
 mod hybrid;

@@ -94,6 +94,7 @@ pub(super) fn connection(
     let source_nat = s.get(options::SOURCE_NAT, nat::source_nat).value;
     let transport = s.keyword(options::MODE, MODES).value;
     let per_worker = s.flag(options::PER_WORKER);
+    let force_udp = s.flag(options::FORCE_UDP);
     let replay_sync = s.flag(options::REPLAY_SYNC);
     let ike_proposals =
         s.or(options::IKE_PROPOSALS, IkeProposal::defaults(), list(proposal(Protocol::Ike))).value;
@@ -155,6 +156,7 @@ pub(super) fn connection(
         pool,
         transport,
         per_worker,
+        force_udp,
         ike_proposals,
         esp_proposals,
         rekey_groups: Group::STRONG.to_vec(),

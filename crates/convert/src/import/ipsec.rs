@@ -219,6 +219,8 @@ impl Conn<'_> {
             let (option, is_required) = (format!("ppk = {value}"), value == "insist");
             source.wanted_ppk = Some(super::ppks::Wanted { option, ids, is_required });
         }
+        let encapsulation = ["forceencaps", "encapsulation"].map(|key| self.get(key));
+        source.options.force_udp = encapsulation.into_iter().flatten().any(is_on);
         self.kind(source);
         source.local = self.end(source, self.sides.local);
         source.remote = self.end(source, self.sides.remote);

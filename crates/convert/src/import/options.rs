@@ -103,8 +103,6 @@ const TUNNEL: Effect = Noted(
     "not imported; set the equivalent option in Holdfast's [tunnel] section (see docs/options.md), \
      which applies to all connections",
 );
-const ENCAPSULATION: Effect =
-    Noted(Is(&["yes", "true", "1"]), "Holdfast encapsulates ESP in UDP only if it detects a NAT");
 const MOBIKE: Effect = Noted(Off, "Holdfast always lets peers change their address with MOBIKE");
 const PORT: Effect = Noted(
     On,
@@ -155,8 +153,8 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, Libreswan, Noted(Is(&["pass", "passthrough"]), "Holdfast does not forward traffic in cleartext while the tunnel is down"), "failureshunt negotiationshunt"),
     (Place::Conn, Both, COMPRESSION, "compress"),
     (Place::Conn, Both, PADDING, "tfc"),
-    (Place::Conn, Both, ENCAPSULATION, "forceencaps"),
-    (Place::Conn, Libreswan, ENCAPSULATION, "encapsulation"),
+    (Place::Conn, Both, Translated, "forceencaps"),
+    (Place::Conn, Libreswan, Translated, "encapsulation"),
     (Place::Conn, Both, MOBIKE, "mobike"),
     (Place::Conn, Both, IKEV1_MODE, "aggressive"),
     (Place::Conn, Libreswan, IKEV1_MODE, "aggrmode"),
@@ -226,12 +224,11 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Ca, StrongSwan, Harmless, "certuribase ldaphost ldapbase"),
 
     (Place::Connection, StrongSwan, Translated, "version local_addrs remote_addrs proposals dpd_delay unique rekey_time \
-        pools"),
+        pools encap"),
     (Place::Connection, StrongSwan, Harmless, "dpd_timeout over_time rand_time mediation_peer pull send_certreq send_cert \
         ocsp keyingtries fragmentation"),
     (Place::Connection, StrongSwan, IKEV1_MODE, "aggressive"),
     (Place::Connection, StrongSwan, MOBIKE, "mobike"),
-    (Place::Connection, StrongSwan, ENCAPSULATION, "encap"),
     (Place::Connection, StrongSwan, PORT, "local_port remote_port"),
     (Place::Connection, StrongSwan, IKE_DSCP, "dscp"),
     (Place::Connection, StrongSwan, Translated, "ppk_id ppk_required"),

@@ -100,6 +100,7 @@ pub struct Reason {
 pub(super) struct Options {
     pub(super) transport: bool,
     pub(super) per_worker: bool,
+    pub(super) force_udp: bool,
     pub(super) ppk: Option<super::ppks::Ppk>,
     pub(super) is_never_unique: bool,
     pub(super) ike: Vec<String>,
@@ -123,6 +124,7 @@ impl Options {
         let own = std::mem::take(self);
         *self = Self {
             is_never_unique: own.is_never_unique,
+            force_udp: own.force_udp,
             ike: own.ike,
             ike_lifetime_s: own.ike_lifetime_s,
             liveness_s: own.liveness_s,
@@ -138,6 +140,7 @@ impl Options {
         let shorter = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         self.transport |= other.transport;
         self.per_worker |= other.per_worker;
+        self.force_udp |= other.force_udp;
         self.is_never_unique |= other.is_never_unique;
         join_proposals(&mut self.ike, &other.ike, Protocol::Ike);
         join_proposals(&mut self.esp, &other.esp, Protocol::Esp);

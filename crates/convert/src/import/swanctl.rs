@@ -264,6 +264,7 @@ fn ike(source: &mut Source, section: &Section) {
     let get = |key: &str| section.get(key);
     source.options.ike_lifetime_s = source.lifetime(&get, &["rekey_time", "reauth_time"]);
     source.options.liveness_s = source.liveness(&get, "dpd_delay");
+    source.options.force_udp = get("encap").is_some_and(is_on);
     let unique = section.get("unique").map(str::to_ascii_lowercase);
     if let Some(policy @ ("replace" | "keep")) = unique.as_deref() {
         source.uniqueness = Some(Uniqueness::Written(format!("unique = {policy}")));

@@ -348,6 +348,7 @@ fn import_translates_swanctl_conf_options_that_have_an_equivalent() {
         ("reauth_time = 10800", "", "ike_lifetime_s = 10800"),
         ("dpd_delay = 10s", "", "dpd_interval_s = 10"),
         ("dpd_delay = 0", "", "dpd_interval_s = 0"),
+        ("encap = yes", "", "force_udp = true"),
         ("unique = never", "", "unique = \"never\""),
         ("proposals = aes128-sha256-x25519", "", "ike_proposals = [\"aes128-sha256-curve25519\"]"),
         ("", "esp_proposals = aes256gcm128-ecp384", "esp_proposals = [\"aes256gcm16-ecp384\"]"),
@@ -373,6 +374,7 @@ fn import_translates_swanctl_conf_options_that_have_an_equivalent() {
 fn import_translates_ipsec_conf_options_that_have_an_equivalent() {
     for (lines, expected) in [
         ("ikelifetime=2h", "ike_lifetime_s = 7200"),
+        ("forceencaps=yes", "force_udp = true"),
         ("keylife=20m", "child_lifetime_s = 1200"),
         ("lifetime=30m", "child_lifetime_s = 1800"),
         ("salifetime=8h", "child_lifetime_s = 28800"),

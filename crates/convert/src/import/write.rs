@@ -323,6 +323,7 @@ fn values(section: &Section) -> Vec<(&'static Declaration, Zeroizing<String>)> {
     }
     add(connection::MODE, word(options.transport, "\"transport\""));
     add(connection::PER_WORKER, word(options.per_worker, "true"));
+    add(connection::FORCE_UDP, word(options.force_udp, "true"));
     add(connection::IKE_PROPOSALS, texts(&options.ike));
     add(connection::ESP_PROPOSALS, texts(&options.esp));
     let esn = options.esn.map(|esn| match esn {

@@ -5,7 +5,7 @@
 //! authentic packet arrived. A peer that only answers is found by sending each retransmission from
 //! both addresses.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -38,16 +38,6 @@ impl LocalAddresses {
 }
 
 impl Settings {
-    /// Returns the local end of `path` for NAT detection. A wrong port makes both sides find a NAT in
-    /// front of the gateway, which is the only way to ask a peer for UDP encapsulation.
-    pub(crate) fn hashed_end(&self, path: Path) -> SocketAddr {
-        let mut end = self.config.local_end(path);
-        if end.is_ipv4() && self.local_addresses.as_ref().is_some_and(|it| it.forces_udp) {
-            end.set_port(0);
-        }
-        end
-    }
-
     /// Returns whether an SA can move between two local addresses without its peer's knowledge.
     pub(crate) fn are_interchangeable(&self, ends: [IpAddr; 2]) -> bool {
         self.local_addresses.as_ref().is_some_and(|it| it.are_interchangeable(ends))

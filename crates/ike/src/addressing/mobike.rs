@@ -68,7 +68,6 @@ impl IkeSa {
         contents: &Payloads<'_>,
         chain: &mut Chain,
     ) {
-        let own = cx.settings.hashed_end(Path::of(datagram));
         // Without MOBIKE the notification is an unknown status type, which must be ignored.
         let is_move = self.mobike && contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some();
         if cx.settings.has_forbidden_nat(datagram, contents) {
@@ -78,11 +77,19 @@ impl IkeSa {
             chain.notify(&Notify::new(NotifyType::UNACCEPTABLE_ADDRESSES, &[]));
         } else {
             let detects = contents.notify(NotifyType::NAT_DETECTION_SOURCE_IP).is_some();
+            let path = Path::of(datagram);
+            // Only a move may change the encapsulation, so other answers keep up a faked NAT.
+            let mut fakes_nat = self.nat.local;
             if is_move {
-                let nat = Nat::detect(contents, self.spi_i(), self.spi_r(), own, datagram.remote);
-                self.accept_move(cx, Path::of(datagram), detects.then_some(nat));
+                let connection = cx.settings.connection(self.authenticated.connection());
+                let forces_udp = connection.is_some_and(|it| it.force_udp);
+                let spis = [self.spi_i(), self.spi_r()];
+                let nat = cx.settings.detect_nat(contents, spis, path, forces_udp);
+                fakes_nat = forces_udp && nat.local;
+                self.accept_move(cx, path, detects.then_some(nat));
             }
             if detects {
+                let own = cx.settings.hashed_end(path, fakes_nat);
                 let hash =
                     |at: SocketAddr| nat_hash(self.spi_i(), self.spi_r(), at.ip(), at.port());
                 let (source, destination) = (hash(own), hash(datagram.remote));

@@ -47,6 +47,7 @@ pub(crate) struct Shortlists {
     /// The connections whose `remote_id` is a pattern or absent.
     broad: Vec<usize>,
     eap: Vec<usize>,
+    forcing_udp_for_unnamed: Vec<usize>,
     /// A hash of each connection's name and prefix NAT mappings, with the connection's position.
     /// The list is sorted, so that two configurations can be compared in microseconds.
     mappings: Vec<(u64, usize)>,
@@ -75,6 +76,9 @@ impl Shortlists {
             }
             connection.named_sources().iter().for_each(|it| lists.by_source.add(it, place));
             lists.eap.extend(connection.offer().map(|_| place));
+            lists
+                .forcing_udp_for_unnamed
+                .extend(connection.forces_udp_for_unnamed_peer().then_some(place));
             lists.mappings.push((hash_of(&(&connection.name, &connection.prefix_maps)), place));
             for (range, width) in connection.remote_ranges() {
                 lists.ranges.entry(width).or_default().insert((range.ends().0, place));
@@ -119,6 +123,11 @@ impl Settings {
     /// Returns the connections whose peers log in with EAP.
     pub(crate) fn eap_connections(&self) -> impl Iterator<Item = &Connection> {
         self.at(self.shortlists.eap.iter().copied())
+    }
+
+    /// Returns the connections that force UDP encapsulation for a peer at an unknown address.
+    pub(crate) fn forcing_udp_for_unnamed(&self) -> impl Iterator<Item = &Connection> {
+        self.at(self.shortlists.forcing_udp_for_unnamed.iter().copied())
     }
 
     /// Returns the connections whose `remote_id` admits `identity`.

@@ -9,7 +9,7 @@ use holdfast_crypto::{PrivateKey, Random};
 use holdfast_pki::Hashes;
 use rand_core::Rng;
 
-use crate::addressing::nat::{Nat, nat_hash};
+use crate::addressing::nat::nat_hash;
 use crate::codec::{
     Chain, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
@@ -206,7 +206,10 @@ impl Responder {
         let Ok(keys) = IkeKeys::derive(&suite, &seed, nonces, header.spi_i, spi_r.0) else {
             return cx.out.counters.count(Refusal::PublicValue);
         };
-        let local = cx.settings.hashed_end(Path::of(datagram));
+        let (path, forces_udp) =
+            (Path::of(datagram), cx.settings.forces_udp_for(datagram.remote.ip()));
+        let nat = cx.settings.detect_nat(&request.contents, [header.spi_i, 0], path, forces_udp);
+        let local = cx.settings.hashed_end(path, forces_udp && nat.local);
         let fragmentation = request.contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some();
         let hashes = request.contents.hashes();
         // Announce our hash algorithms only if the peer announced its own (RFC 7427 section 4).
@@ -228,7 +231,6 @@ impl Responder {
         }
         let response = plain_message(&reply, &chain);
         cx.out.send(Path::of(datagram), std::slice::from_ref(&response));
-        let nat = Nat::detect(&request.contents, header.spi_i, 0, local, datagram.remote);
         self.half_open.insert(
             cx.now,
             HalfOpen {

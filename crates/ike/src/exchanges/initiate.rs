@@ -378,6 +378,8 @@ pub(crate) struct Init {
     pub(super) private: Arc<PrivateKey>,
     cookie: Option<Vec<u8>>,
     pub(crate) request: Vec<u8>,
+    /// Whether `request` has a false NAT detection hash. The option may have changed since.
+    pub(super) forces_udp: bool,
     retries: u8,
     /// The reason why a response to our IKE_SA_INIT request was a refusal or unusable. The response
     /// is unauthenticated and may be forged.
@@ -482,7 +484,8 @@ impl Initiator {
         let private = PrivateKey::generate(group, cx.random).into();
         let path = Path { local: params.local, local_port: params.local_port, remote: params.peer };
         let (cookie, request) = (None, Vec::new());
-        let mut init = Init { nonce, private, cookie, request, retries: 0, refused: None };
+        let mut init =
+            Init { nonce, private, cookie, request, forces_udp: false, retries: 0, refused: None };
         init.send(cx.settings, cx.out, spi, &params, path);
         cx.out.counters.begun += 1;
         let at = cx.settings.first_retransmission(cx.now);
@@ -516,8 +519,9 @@ impl Init {
         let group = self.private.group().transform_id();
         chain.key_exchange(group, &self.private.public_bytes());
         chain.push(PayloadType::NONCE, self.nonce.clone());
+        self.forces_udp = connection.force_udp;
         let extras = InitExtras {
-            local: settings.hashed_end(path),
+            local: settings.hashed_end(path, self.forces_udp),
             remote: path.remote,
             fragmentation: true,
             intermediate: proposals.iter().any(IkeProposal::is_hybrid),

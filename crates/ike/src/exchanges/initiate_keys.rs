@@ -85,7 +85,7 @@ impl Initiation {
             return Some(Err(Box::new(Work::Agree { private, public: ke.public.to_vec() })));
         };
         let seed = skeyseed(suite.prf, nonces, shared);
-        let local = settings.hashed_end(self.path);
+        let path = Path { remote: datagram.remote, ..self.path };
         Some(Ok(Keyed {
             spi: IkeSpi(header.spi_i),
             spi_r: header.spi_r,
@@ -96,7 +96,7 @@ impl Initiation {
             request: init.request.clone(),
             response: datagram.payload.clone(),
             covered: IntAuth::default(),
-            nat: Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote),
+            nat: settings.detect_nat(contents, [header.spi_i, header.spi_r], path, init.forces_udp),
             fragmentation: has(NotifyType::FRAGMENTATION_SUPPORTED),
             hashes: contents.hashes(),
             uses_ppk: has(NotifyType::USE_PPK),

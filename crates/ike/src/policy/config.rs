@@ -64,6 +64,8 @@ pub struct Connection {
     /// distributed over the workers (RFC 9611). Enable this only for peers that are trusted not to
     /// request more SAs than they need (section 7 of that RFC).
     pub per_worker: bool,
+    /// Whether the gateway pretends to be behind a NAT, so that ESP is encapsulated in UDP.
+    pub force_udp: bool,
     /// Algorithms of IKE SAs, in order of preference.
     pub ike_proposals: Vec<IkeProposal>,
     /// Algorithms of Child SAs, in order of preference.
@@ -417,6 +419,7 @@ impl Connection {
             pool: None,
             transport: false,
             per_worker: false,
+            force_udp: false,
             ike_proposals: IkeProposal::defaults(),
             esp_proposals: EspProposal::defaults(),
             rekey_groups: Group::STRONG.to_vec(),

@@ -318,6 +318,12 @@ section! {
     PER_WORKER => name: "per_worker", kind: Boolean, values: "", default: Flag(false),
         content: Public, access: Neutral, omission: Harmless, change: NextLogin;
 
+    /// Encapsulates ESP in UDP even without a NAT, by sending a false NAT detection hash. A
+    /// responder does not know the peer's identity yet, so it [decides by
+    /// address](peers.md#forcing-udp-encapsulation), which can affect other connections' peers.
+    FORCE_UDP => name: "force_udp", kind: Boolean, values: "", default: Flag(false),
+        content: Public, access: Neutral, omission: Harmless, change: NextLogin;
+
     /// The cipher suites for the IKE SA (phase 1) in strongSwan's syntax, in order of preference,
     /// such as `"aes256gcm16-prfsha384-ecp384"`. A connected peer keeps its pseudorandom function
     /// (PRF) until its next login. If no suite with that PRF remains, the peer's next rekey is refused,

@@ -6,7 +6,7 @@ use super::table::{BGP, CERTIFICATE, PPK, STATIC};
 use crate::shell::PKI;
 use crate::terms::{LINK, Packet, Range, Route};
 use holdfast_ike::testing::{ClientConfig, certificates};
-use holdfast_ipsec::TrafficSelector;
+use holdfast_ipsec::{Encapsulation, TrafficSelector};
 use holdfast_packet::{frame, ipv4};
 use std::collections::BTreeSet;
 
@@ -64,6 +64,7 @@ const CASES: &[Case] = &[
     case(&["remote_addresses = ['198.51.100.16']"], "start = 'on-traffic'", |it| it.children_after_logout() == [1, 0]),
     case(&[INITIATING, "remote_ts = ['10.1.0.0/24', '10.1.9.0/24']"], "per_subnet_pair = true", |it| it.children_after_logout() == [2, 0]),
     case(&[], "per_worker = true", Site::grants_parallel_child),
+    case(&[INITIATING], "force_udp = true", Site::initiates_with_udp),
     case(&[], "child_lifetime_packets = 100000", |it| it.loses_child_after(95_000, 0)),
     case(&[], "child_lifetime_bytes = 100000000", |it| it.loses_child_after(90_000, 95_000_000)),
     case(&[], "policy = 'reestablish'", |it| it.new_sas_after_crash()[0]),
@@ -144,6 +145,11 @@ impl Site {
         self.cluster.world.peers_mut()[0].add_pair(now);
         self.cluster.await_recovery();
         self.children().len() == 2
+    }
+
+    fn initiates_with_udp(&mut self) -> bool {
+        assert_eq!(self.children_after_logout(), [1, 0]);
+        self.children()[0].encapsulation != Encapsulation::Esp
     }
 
     fn keeps_duplicate(&mut self) -> bool {

@@ -137,6 +137,7 @@ pub(super) const ROWS: &[Row] = &[
     row("", "metric = 1", InPlace),
     row("", "per_subnet_pair = true", NextLogin),
     row("", "per_worker = true", NextLogin),
+    row("", "force_udp = true", NextLogin),
     seen("", "ike_proposals = ['aes128-sha256-ecp256']", NewIke, |it| it.ike().suite.integrity.is_some()),
     seen("", "esp_proposals = ['aes128gcm16']", NewChild, Site::has_aes_128),
     seen(CLIENT, "esp_proposals = ['aes128gcm16']", NewChild, Site::has_aes_128),
