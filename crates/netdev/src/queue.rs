@@ -200,7 +200,10 @@ impl Queue {
                 let has_read = match source {
                     _ if burst.frames.is_full() => false,
                     Source::Ring => {
-                        ring.receive(|slot| *merged = take_slot(slot, long, &mut burst))
+                        // The filter admits merged UDP to the ring only at the tunnels' own port.
+                        ring.receive(|slot| {
+                            *merged = take_slot(slot, long, &mut burst).map(Merged::for_esp_port)
+                        })
                     }
                     Source::Host => from_host
                         .as_ref()

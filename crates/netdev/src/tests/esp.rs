@@ -61,6 +61,7 @@ fn joined_esp_stays_in_order_with_single_datagrams_and_can_be_split_by_the_kerne
     assert_eq!(on_wire, if kernel_merges() { 7 } else { sent.len() });
     let from_esp = |frames: &[Vec<u8>]| Vec::from_iter(frames.iter().map(|it| it[42..].to_vec()));
     assert!(from_esp(&received) == from_esp(&sent));
+    assert_eq!(received[1][40..42], [0, 0], "splitting computes no UDP checksum");
 
     // A NIC without the offloads gets datagrams with correct checksums. A single datagram needs one too.
     sh("ethtool --offload wire tx off gso off");

@@ -37,15 +37,22 @@ impl Layer {
     }
 
     /// Sets the lengths, identification and checksums of this layer in packet number `index`.
-    fn finish(&self, frame: &mut [u8], index: usize) -> Option<()> {
+    fn finish(&self, frame: &mut [u8], index: usize, may_be_esp: bool) -> Option<()> {
         let (ip, payload) = frame.get_mut(self.start..)?.split_at_mut_checked(self.headers_len)?;
-        if ip.first()? >> 4 == 4 {
+        let is_v4 = ip.first()? >> 4 == 4;
+        if is_v4 {
             put(ip, 4, u16_at(ip, 4).wrapping_add(index as u16));
         }
         set_length(ip, self.headers_len + payload.len());
         let partial = !pseudo_header(ip, self.protocol, payload.len()).finish();
         let at = if self.protocol == PROTOCOL_UDP {
             put(payload, 4, payload.len() as u16);
+            // IKE has four zero bytes in place of an SPI. IPv6 does not allow omitting the checksum.
+            let spi = payload.get(udp::HEADER_LEN..).and_then(<[u8]>::first_chunk);
+            if may_be_esp && is_v4 && spi.is_some_and(|spi| *spi != [0; 4]) {
+                put(payload, UDP_CHECKSUM_AT, 0);
+                return Some(());
+            }
             UDP_CHECKSUM_AT
         } else {
             TCP_CHECKSUM_AT
@@ -75,6 +82,7 @@ pub struct Merged {
     headers_len: usize,
     segment_size: usize,
     index: usize,
+    is_for_esp_port: bool,
 }
 
 impl Merged {
@@ -90,8 +98,15 @@ impl Merged {
             _ => return None,
         };
         let (headers_len, segment_size) = (transport + transport_len, offload.segment_size);
-        let merged = Self { packet, headers_len, segment_size, index: 0 };
+        let merged = Self { packet, headers_len, segment_size, index: 0, is_for_esp_port: false };
         (segment_size > 0 && headers_len <= packet.end).then_some(merged)
+    }
+
+    /// Declares that any UDP in the frame ends at the caller's own port for NAT traversal. ESP over IPv4
+    /// then gets no UDP checksum, because its ICV protects the same bytes (RFC 3948, section 2.1).
+    #[must_use]
+    pub const fn for_esp_port(self) -> Self {
+        Self { is_for_esp_port: true, ..self }
     }
 
     /// Returns the offset of the next packet's payload in the merged frame.
@@ -119,7 +134,7 @@ impl Merged {
                 *flags &= !(only_first | only_last);
             }
         }
-        self.packet.finish(to, self.index);
+        self.packet.finish(to, self.index, self.is_for_esp_port);
     }
 
     /// Moves on to the following packet, if there is one.

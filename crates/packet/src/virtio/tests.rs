@@ -50,6 +50,30 @@ fn merged_udp_packet_is_split_into_datagrams() {
     assert_eq!(split(offload, &datagram(b"onetwo")), [datagram(b"one"), datagram(b"two")]);
 }
 
+#[test]
+fn only_esp_over_ipv4_at_the_own_port_is_split_without_checksums() {
+    let data = b"SPI one.\0\0\0\0IKE.SPI 3";
+    let v4 = frame::udp_packet(HOST, 9, HOST, 4_500, data);
+    let v6 = frame::udp_packet_v6(Ipv6Addr::LOCALHOST, 9, Ipv6Addr::LOCALHOST, 4_500, data);
+    let offload = Offload { kind: GSO_UDP, segment_size: 8, checksum: None };
+    for (packet, omitted) in [(v4, [true, false, true]), (v6, [false; 3])] {
+        let frame = frame::ethernet_frame(MacAddr::ZERO, MacAddr::ZERO, &packet);
+        let checksum_at = packet.len() - data.len() - 2;
+        let mut next = Merged::parse(offload, &frame).map(Merged::for_esp_port);
+        for (mut expected, is_omitted) in split(offload, &packet).into_iter().zip(omitted) {
+            assert_ne!(expected[checksum_at..][..2], [0, 0]);
+            if is_omitted {
+                expected[checksum_at..][..2].fill(0);
+            }
+            let rest = next.unwrap();
+            let mut written = vec![0; rest.next_len()];
+            rest.write_next(&frame, &mut written);
+            assert_eq!(written[ethernet::HEADER_LEN..], expected);
+            next = rest.advanced();
+        }
+    }
+}
+
 /// Builds ESP in UDP over IPv4 as the workers send it: without a checksum, and with DF.
 fn esp(spi: u8, len: usize) -> Vec<u8> {
     let ports = crate::udp::Repr { source_port: 4_500, destination_port: 9 };
