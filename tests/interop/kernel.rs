@@ -23,6 +23,8 @@ use std::{fs, iter};
 /// The IPv4 address of the peer host, which connects directly to the common address (the cluster
 /// VIP).
 const HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
+/// The address to which the peer host moves.
+const MOVED: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 78);
 /// The IPv6 address of the peer host.
 const HOST_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x77);
 /// The peer host's IPv6 address inside a tunnel.
@@ -134,6 +136,52 @@ fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
         }
         assert_answered(&setup, &host);
     }
+}
+
+#[test]
+fn forced_udp_with_strongswan_lasts_through_a_move_a_failover_and_rekeys() {
+    let mut plan = options_for(&format!("\"{HOST}/32\""), 300_000, 10 << 20);
+    plan.settings += "force_udp = true\n";
+    let mut setup = plan.build().expect("the testbed starts");
+    let connection = Connection {
+        connection_settings: "encap = no".to_owned(),
+        identity: IDENTITY.to_owned(),
+        inner: HOST,
+        ..Connection::default()
+    };
+    let host = boot(&setup, Location::Outside(HOST), &connection);
+    let states = || host.run("ip xfrm state\n").expect("the kernel lists");
+    let assert_udp = |setup: &TestSetup| {
+        assert_answered(setup, &host);
+        let states = states();
+        assert_eq!(states.matches("espinudp").count(), states.matches("proto esp").count());
+    };
+    initiate(&setup, &host);
+    assert_udp(&setup);
+
+    // The previous outer address stays on the loopback interface, because it is also the inner one.
+    host.run(&format!(
+        "ip address add {HOST}/32 dev lo\nip address del {HOST}/24 dev outside\n\
+         ip address add {MOVED}/24 dev outside\n"
+    ))
+    .expect("the address changes");
+    setup.wait_for("the MOBIKE move", |_| states().contains(&format!("src {MOVED} ")));
+    assert_udp(&setup);
+
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    setup.cluster.kill(owner).expect("the owner runs");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
+    setup.wait_for_new_owner(owner);
+    assert_udp(&setup);
+
+    let sas = || host.control("--list-sas").expect("swanctl lists");
+    for (renewed, expected) in
+        [("ike", "home: #2, ESTABLISHED"), ("child", "#2, reqid 1, INSTALLED")]
+    {
+        host.control(&format!("--rekey --{renewed} home")).expect("a rekey starts");
+        setup.wait_for("the new SA", |_| sas().contains(expected));
+    }
+    assert_udp(&setup);
 }
 
 #[test]
