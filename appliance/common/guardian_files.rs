@@ -139,7 +139,7 @@ impl GuardianHandle {
         admit_guardian(&lock_file_path(socket));
         locks.hold()?;
         let process = format!("{process:x}");
-        let kernel_log_from = KernelLog::end().ok();
+        let kernel_log_from = KernelLog::open(None).ok().map(|log| log.position());
         let info =
             WatchInfo { member, shard, process, proof, kernel_log_from, ..WatchInfo::default() };
         Ok(Self { locks, socket: socket.to_owned(), threads: 1, written: info })

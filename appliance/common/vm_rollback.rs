@@ -72,32 +72,35 @@ impl RollbackDetector {
 /// holds.
 const RECORDS_MAX: usize = 1 << 21;
 
+/// What new kernel log records say about a rollback, from harmless to certain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Finding {
+    Nothing,
+    /// Some new records were overwritten before they could be read.
+    Gap,
+    /// The machine was cloned or restored.
+    Rollback,
+}
+
 /// A reader of the kernel log that never blocks.
 #[derive(Debug)]
 pub(crate) struct KernelLog {
     file: File,
     /// The sequence number of the next kernel log record to read. Earlier records are ignored.
     next: u64,
-    /// Whether records were overwritten before the log was opened, which the kernel does not report.
-    pub(crate) has_gap: bool,
 }
 
 impl KernelLog {
     /// Opens the kernel log at the record with the sequence number `first`, or else at its end.
     pub(crate) fn open(first: Option<u64>) -> io::Result<Self> {
-        let mut file = files::open(KERNEL_LOG.as_ref())?;
+        let file = files::open(KERNEL_LOG.as_ref())?;
         rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NONBLOCK)?;
+        let mut log = Self { file, next: first.unwrap_or(0) };
         if first.is_none() {
-            file.seek(SeekFrom::End(0))?;
+            // Only the records themselves tell the number at which the log ends.
+            log.read_new()?;
         }
-        Ok(Self { file, next: first.unwrap_or(0), has_gap: false })
-    }
-
-    /// Returns the sequence number that the kernel will give its next log record.
-    pub(crate) fn end() -> io::Result<u64> {
-        let mut log = Self::open(Some(0))?;
-        log.reports_rollback()?;
-        Ok(log.next)
+        Ok(log)
     }
 
     /// Returns the sequence number of the first record that was not read yet.
@@ -105,36 +108,9 @@ impl KernelLog {
         self.next
     }
 
-    /// Reads all new kernel log records, and returns whether one of them says that the machine was
-    /// cloned or restored.
-    ///
-    /// Fails if there was no such record but some were overwritten before they could be read.
-    pub(crate) fn reports_rollback(&mut self) -> io::Result<bool> {
-        let (mut buffer, mut outcome) = ([0; RECORD_LEN_MAX], Ok(false));
-        for _ in 0..RECORDS_MAX {
-            let record = match self.file.read(&mut buffer) {
-                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(len) => buffer.get(..len).unwrap_or_default(),
-                Err(error) => {
-                    match error.kind() {
-                        ErrorKind::WouldBlock => return outcome,
-                        ErrorKind::Interrupted => {}
-                        _ if matches!(outcome, Ok(true)) => {}
-                        ErrorKind::BrokenPipe => outcome = Err(error),
-                        _ => return Err(error),
-                    }
-                    continue;
-                }
-            };
-            if let Some(number) = number_of(record).filter(|number| *number >= self.next) {
-                self.has_gap |= self.next > 0 && number > self.next;
-                self.next = number.saturating_add(1);
-                if is_rollback_record(record) {
-                    outcome = Ok(true);
-                }
-            }
-        }
-        Err(ErrorKind::TimedOut.into())
+    /// Reads all new kernel log records.
+    pub(crate) fn read_new(&mut self) -> io::Result<Finding> {
+        read_from(&self.file, &mut self.next)
     }
 
     /// Returns a mock kernel log and the socket to which a test sends its records.
@@ -142,8 +118,35 @@ impl KernelLog {
     pub(crate) fn mock(first: u64) -> (Self, std::os::unix::net::UnixDatagram) {
         let (log, kernel) = std::os::unix::net::UnixDatagram::pair().unwrap();
         log.set_nonblocking(true).unwrap();
-        (Self { file: std::os::fd::OwnedFd::from(log).into(), next: first, has_gap: false }, kernel)
+        (Self { file: std::os::fd::OwnedFd::from(log).into(), next: first }, kernel)
     }
+}
+
+/// Judges the records from the sequence number `next` on, and advances `next` past them.
+fn read_from(mut log: impl Read, next: &mut u64) -> io::Result<Finding> {
+    let (mut buffer, mut finding) = ([0; RECORD_LEN_MAX], Finding::Nothing);
+    for _ in 0..RECORDS_MAX {
+        let record = match log.read(&mut buffer) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(len) => buffer.get(..len).unwrap_or_default(),
+            Err(error) => match error.kind() {
+                ErrorKind::WouldBlock => return Ok(finding),
+                // A full log overwrites its oldest record with each new one, and a new reader starts
+                // at the oldest. Only the sequence numbers show whether a lost record matters.
+                ErrorKind::Interrupted | ErrorKind::BrokenPipe => continue,
+                _ if finding == Finding::Rollback => return Ok(finding),
+                _ => return Err(error),
+            },
+        };
+        let Some(number) = number_of(record).filter(|number| *number >= *next) else { continue };
+        if is_rollback_record(record) {
+            finding = Finding::Rollback;
+        } else if *next > 0 && number > *next {
+            finding = finding.max(Finding::Gap);
+        }
+        *next = number.saturating_add(1);
+    }
+    Err(ErrorKind::TimedOut.into())
 }
 
 /// Blocks until the kernel log reports that this virtual machine was rolled back or cloned.
@@ -213,12 +216,25 @@ mod tests {
 
     #[test]
     fn vm_clone_records_from_before_the_daemons_start_are_ignored() {
-        for (first, counts) in [(812, true), (813, false)] {
+        for (first, finding) in [(812, Finding::Rollback), (813, Finding::Nothing)] {
             let (mut log, kernel) = KernelLog::mock(first);
-            assert!(!log.reports_rollback().unwrap());
+            assert_eq!(log.read_new().unwrap(), Finding::Nothing);
             kernel.send(ROLLBACK_RECORD.as_bytes()).unwrap();
             kernel.send(b"6,813,93418000,-;eth0: link up\n").unwrap();
-            assert_eq!((log.reports_rollback().unwrap(), log.next), (counts, 814));
+            assert_eq!((log.read_new().unwrap(), log.next), (finding, 814));
+        }
+    }
+
+    #[test]
+    fn overwritten_kernel_log_records_matter_only_if_they_were_not_checked_before() {
+        for (mut next, finding) in [(7, Finding::Nothing), (8, Finding::Nothing), (6, Finding::Gap)]
+        {
+            let records = vec![
+                Err(ErrorKind::BrokenPipe.into()),
+                Ok("6,7,0,-;eth0: link up\n"),
+                Err(ErrorKind::WouldBlock.into()),
+            ];
+            assert_eq!((read_from(Records(records), &mut next).unwrap(), next), (finding, 8));
         }
     }
 

@@ -10,7 +10,7 @@
 
 use crate::common::log;
 use crate::common::os::MappedCounters;
-use crate::common::vm_rollback::KernelLog;
+use crate::common::vm_rollback::{Finding, KernelLog};
 use crate::config::Config;
 use crate::daemon::platform::descriptor_store::{self, MEMORY, PORT_GUARD};
 use holdfast_datapath::{MarkCells, SAS_PER_WORKER};
@@ -127,7 +127,7 @@ impl KeptMemory {
 }
 
 fn may_report_rollback(log: &mut KernelLog) -> bool {
-    log.reports_rollback().unwrap_or(true) | std::mem::take(&mut log.has_gap)
+    !matches!(log.read_new(), Ok(Finding::Nothing))
 }
 
 fn store_new() -> io::Result<File> {

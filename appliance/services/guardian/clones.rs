@@ -7,7 +7,7 @@
 
 use crate::common::cpu::is_physical;
 use crate::common::service_commands::WithoutCloneDetection;
-use crate::common::vm_rollback::{KernelLog, has_generation_id};
+use crate::common::vm_rollback::{Finding, KernelLog, has_generation_id};
 use holdfast_api::Problem;
 use std::io;
 use std::path::Path;
@@ -46,15 +46,15 @@ impl CloneCheck {
     /// be reported, which is not so on a cloned VM.
     pub(super) fn allows_report(&mut self) -> bool {
         let Self::Log(log) = self else { return matches!(self, Self::Unchecked) };
-        match log.reports_rollback() {
-            Ok(false) => return true,
-            Ok(true) => {
+        match log.read_new() {
+            Ok(Finding::Nothing) => return true,
+            Ok(Finding::Rollback) => {
                 *self = Self::Silent(Problem::guardian_cloned());
             }
             // The notice may have been among records that were overwritten. That matters only if
             // the daemon has just died: a daemon that is still alive has read the notice itself,
             // and has invalidated its locks.
-            Err(_) => {}
+            Ok(Finding::Gap) | Err(_) => {}
         }
         false
     }
