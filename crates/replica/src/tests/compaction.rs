@@ -65,8 +65,9 @@ fn small_state_is_compacted_at_the_fixed_thresholds() {
     let (mut network, owner) = cluster();
     assert_eq!(log_length(&mut network, owner, owner, &drain(1)), RULE.entries);
 
+    // The eighth record fills the log as soon as it is appended, before the snapshot can cover it.
     let command = put(&network, owner, 1);
-    assert_eq!(log_length(&mut network, owner, owner, &command), 8);
+    assert_eq!(log_length(&mut network, owner, owner, &command), 7);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn written_patch(world: &World) -> Option<u64> {
 }
 
 /// Kills the owner `delay_us` after it has proposed the request of a liveness check, and lets the peer
-/// rekey with the successor, which takes the IKE SA's next IV.
+/// rekey with the successor.
 fn fail_over_during_check(world: &mut World, delay_us: u64) {
     let first = owner(world);
     let applied = state(world).applied();
@@ -90,12 +90,14 @@ fn ike_sa_survives_a_failover_at_each_stage_of_a_liveness_check() {
 }
 
 #[test]
-fn simulator_detects_an_ignored_patch_as_a_repeated_iv() {
+fn simulator_detects_an_ignored_patch_as_a_repeated_message_id() {
     let mut world = idle(Setup { mutation: Some(Mutation::IkePatchIgnored), ..Setup::default() });
-    // The successor repeats the first lost request exactly, so a second one must be lost too.
-    world.run_for_ms(DPD_INTERVAL_MS);
+    let messages = world.peers()[0].ike_messages();
+    world.run_for_ms(DPD_INTERVAL_MS + 5_000);
+    assert_eq!(world.peers()[0].ike_messages() - messages, 2, "a request and its response");
     fail_over_during_check(&mut world, 50_000);
+    world.run_for_ms(DPD_INTERVAL_MS + 5_000);
 
     let violations = format!("{:?}", world.final_violations());
-    assert!(violations.contains("IvTwice"), "{violations}");
+    assert!(violations.contains("RepeatedDifferently"), "{violations}");
 }
