@@ -40,6 +40,7 @@ pub(super) fn open(
         name,
         own,
         workers: port.queues,
+        nat_traversal_port: plan.nat_traversal_port,
         mtu_max: port.mtu_within(Attachment::read(name).map_err(failed)?.mtu),
         virtual_macs: filters.unicast,
         all_multicast: !filters.multicast.is_empty(),

@@ -50,5 +50,6 @@ mod resets;
 pub(crate) mod routing;
 mod shards;
 pub(crate) mod source_check;
+mod steering;
 pub(crate) mod too_big;
 pub(crate) mod transport;

@@ -24,7 +24,7 @@ use arrayvec::ArrayVec;
 use crossbeam::atomic::AtomicCell;
 use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{BURST, MacAddr, PacketBuf, Port, Side, VlanId, vlan};
+use holdfast_packet::{BURST, Destination, MacAddr, Nanos, PacketBuf, Port, Side, VlanId, vlan};
 use std::fmt;
 use std::sync::Arc;
 
@@ -204,6 +204,10 @@ impl<P: Port> Port for TrunkPort<P> {
     fn tx(&mut self, from: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let own = self.network;
         self.with(|nic| nic.send(own, from)).unwrap_or(0)
+    }
+
+    fn steer(&mut self, now: Nanos, destination: Destination, worker: u32) {
+        self.with(|nic| nic.port.steer(now, destination, worker));
     }
 
     fn alloc(&mut self, len: usize) -> Option<P::Buf> {

@@ -44,9 +44,9 @@ impl Spi {
     /// Returns the index of the worker that has the outbound SA of this SPI's pair.
     ///
     /// It is the inbound worker's neighbour, so that one tunnel can fill two cores. That adds no
-    /// handoffs, because a NIC spreads cleartext packets without regard to their SA; see
-    /// `replies_follow_sender` in `dpdk-wrap` for the exception. Pairs with different inbound workers
-    /// also have different outbound workers, as per-CPU SAs need.
+    /// handoffs: a shared interface learns this worker, and a NIC spreads cleartext packets without
+    /// regard to their SA. See `replies_follow_sender` in `dpdk-wrap` for the exception. Pairs with
+    /// different inbound workers also have different outbound workers, as per-CPU SAs need.
     #[must_use]
     pub const fn outbound_worker(self, mask: u32) -> u32 {
         (self.get() ^ 1) & mask

@@ -27,8 +27,11 @@ pub(crate) enum Size {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Operation {
     Add = 0x00,
+    Multiply = 0x20,
     And = 0x50,
     ShiftLeft = 0x60,
+    ShiftRight = 0x70,
+    Xor = 0xa0,
     Set = 0xb0,
 }
 
@@ -82,6 +85,10 @@ impl Assembler {
 
     pub(crate) fn add(&mut self, to: Register, from: Register) -> &mut Self {
         self.emit(0x0f, [to, from], 0, 0)
+    }
+
+    pub(crate) fn xor(&mut self, to: Register, from: Register) -> &mut Self {
+        self.emit(0xaf, [to, from], 0, 0)
     }
 
     /// Converts the port number in a register to network byte order.

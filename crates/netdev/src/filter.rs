@@ -4,6 +4,7 @@
 //! decides about networks, addresses and ports alike. A frame that matches no rule, or that cannot be
 //! parsed, belongs to the kernel.
 
+pub(crate) mod fanout;
 mod kernel_flows;
 mod merged;
 

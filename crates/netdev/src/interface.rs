@@ -3,7 +3,8 @@
 //! Merged frames other than TCP and ESP in UDP all reach the first worker, through the interface
 //! `hf-gsoN`, so single packets of the same flow can overtake them.
 
-use crate::filter::{Filter, Tap};
+use crate::destinations::Destinations;
+use crate::filter::{Filter, Tap, fanout};
 use crate::host_link::HostLink;
 use crate::ingress::{Egress, Ingress};
 use crate::merge_request::MergeRequest;
@@ -32,6 +33,8 @@ pub struct Options<'a> {
     pub own: Ipv4Addr,
     /// The number of workers, which need not match the number of the NIC's queues.
     pub workers: u16,
+    /// The UDP port at which ESP arrives.
+    pub nat_traversal_port: u16,
     /// The largest MTU to use, even if the interface's MTU is larger.
     pub mtu_max: u16,
     /// The virtual MAC addresses at which the owner receives.
@@ -93,7 +96,12 @@ impl Interface {
             PortAges::new(options.own).and_then(|it| Filter::new(macs, of_filter, it.into()));
         let filter = Arc::new(filter.map_err(cannot("create a BPF map, which needs CAP_BPF"))?);
         let program = filter.for_sockets().map_err(cannot("load the socket filter"))?;
-        let rings = PacketRing::open(index, &program, options.workers)
+        let destinations = (options.workers > 1).then(Destinations::new).transpose();
+        let destinations = destinations.map_err(cannot("create a BPF map"))?.map(Arc::new);
+        let load_fanout = |it| fanout::program(it, options.workers, options.nat_traversal_port);
+        let fanout = destinations.as_deref().map(load_fanout).transpose();
+        let fanout = fanout.map_err(cannot("load the fanout program"))?;
+        let rings = PacketRing::open(index, &program, fanout.as_ref(), options.workers)
             .map_err(cannot("open a packet socket"))?;
         let losses = Arc::default();
         let host = || HostLink::open(options.own, index, mtu, Arc::clone(&losses));
@@ -129,6 +137,7 @@ impl Interface {
             queue.from_host = queue.to_host.clone().filter(|_| queues.is_empty());
             queue.tap = tap.take();
             queue.joins_esp = joins_esp;
+            queue.destinations.clone_from(&destinations);
             queue.ages = options.reaches_host.then(|| Arc::clone(&filter.ages));
             queues.push(queue);
         }

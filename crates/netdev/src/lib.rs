@@ -32,6 +32,7 @@ mod bonds;
 mod bpf;
 mod claims;
 mod cluster_ports;
+mod destinations;
 mod detour;
 mod device;
 mod device_watch;

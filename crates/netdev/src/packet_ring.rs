@@ -29,15 +29,17 @@ const NOT_WAITING: usize = usize::MAX;
 /// The options of `linux/if_packet.h`.
 const COPY_THRESHOLD: i32 = 7;
 const VIRTIO_HEADERS: i32 = 15;
+const FANOUT_PROGRAM: i32 = 22;
 const IGNORE_OUTGOING: i32 = 23;
 
 /// The priority by which the filter knows Holdfast's frames. It names a class that no qdisc has, so
 /// they are queued like any others.
 pub(crate) const OWN_PRIORITY: u32 = 0x4846_0000;
 const VERSION_2: u32 = 1;
-/// The flags for a group with an unused ID that ignores outgoing frames. A group does not follow its
-/// sockets' [`IGNORE_OUTGOING`]. Before Linux 6.2 it has no such flag, and the filter drops those frames.
-const NEW_FANOUT_GROUP: u32 = (0x2000 | 0x4000) << 16;
+/// The mode and flags for a group that has a program and an unused ID, and that ignores outgoing frames.
+/// A group does not follow its sockets' [`IGNORE_OUTGOING`]. Before Linux 6.2 it has no such flag, and
+/// the filter drops those frames.
+const NEW_FANOUT_GROUP: u32 = (libc::PACKET_FANOUT_EBPF | 0x2000 | 0x4000) << 16;
 
 fn open() -> io::Result<OwnedFd> {
     let socket = sys::raw_socket(AddressFamily::PACKET)?;
@@ -92,8 +94,14 @@ fn map_ring(socket: &OwnedFd) -> io::Result<Mapping> {
 }
 
 impl PacketRing {
-    /// Opens `count` sockets, over which the kernel distributes the flows that `filter` admits.
-    pub(crate) fn open(interface: u32, filter: &OwnedFd, count: u16) -> io::Result<Vec<Self>> {
+    /// Opens `count` sockets for the frames that `filter` admits. The result of `fanout` is a position
+    /// in the returned list.
+    pub(crate) fn open(
+        interface: u32,
+        filter: &OwnedFd,
+        fanout: Option<&OwnedFd>,
+        count: u16,
+    ) -> io::Result<Vec<Self>> {
         let mut group = NEW_FANOUT_GROUP.to_ne_bytes();
         let one = |_| {
             let socket = open()?;
@@ -106,9 +114,10 @@ impl PacketRing {
             set(SOL_PACKET, IGNORE_OUTGOING, &[1])?;
             let slots = map_ring(&socket)?;
             bind(&socket, interface, libc::ETH_P_ALL as u16)?;
-            if count > 1 {
+            if let Some(fanout) = fanout {
                 set_option(&socket, SOL_PACKET, libc::PACKET_FANOUT, &group)?;
                 group = sys::option(&socket, SOL_PACKET, libc::PACKET_FANOUT)?;
+                set(SOL_PACKET, FANOUT_PROGRAM, &[number(fanout)])?;
             }
             Ok(Self { socket, slots, position: 0, waits_at: Arc::default() })
         };

@@ -5,7 +5,7 @@
 //! leaves, because the reply can arrive sooner than any other thread could act.
 
 use crate::sys::Mapping;
-use crate::sys::bpf::{Map, MapKind};
+use crate::sys::bpf::{Map, MapKind, SHARED_ENTRY_BYTES};
 use holdfast_packet::ethernet::{HEADER_LEN, TYPE_IPV4};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use std::io;
@@ -18,8 +18,6 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 pub(crate) const AGE_MAX: u32 = 2;
 /// The index of the first UDP port. The TCP ports come first.
 pub(crate) const FIRST_UDP: u32 = 1 << 16;
-/// The size to which the kernel pads an entry.
-const ENTRY_BYTES: usize = 8;
 
 /// The number of rounds since each port was last in use. At first all ports count as used, because the
 /// previous process's mappings are not restored yet.
@@ -33,13 +31,13 @@ pub(crate) struct PortAges {
 impl PortAges {
     pub(crate) fn new(own: Ipv4Addr) -> io::Result<Self> {
         let map = Map::new(MapKind::SharedArray, 2 * FIRST_UDP)?;
-        let entries = map.share(2 * FIRST_UDP as usize * ENTRY_BYTES)?;
+        let entries = map.share(2 * FIRST_UDP as usize * SHARED_ENTRY_BYTES)?;
         Ok(Self { map, entries, own })
     }
 
     fn of(&self, protocol: u8, port: u16) -> &AtomicU32 {
         let first = if protocol == PROTOCOL_TCP { 0 } else { FIRST_UDP as usize };
-        self.entries.word((first + usize::from(port.to_be())) * ENTRY_BYTES)
+        self.entries.word((first + usize::from(port.to_be())) * SHARED_ENTRY_BYTES)
     }
 
     /// Marks the source port of a frame from the machine's own address as used.

@@ -4,13 +4,16 @@
 
 use crate::Losses;
 use crate::cluster_ports::ClusterPorts;
+use crate::destinations::Destinations;
 use crate::device_watch::DeviceWatch;
 use crate::host_link::HostPort;
 use crate::packet_ring::{PacketRing, RingWatch, Slot};
 use crate::port_ages::PortAges;
 use crate::sys::send_batch;
 use holdfast_packet::virtio::{EspRun, HEADER_LEN, Headers, Merged, Offload, Run, Segment};
-use holdfast_packet::{ArrayVec, BURST, MacAddr, PacketBuf, ethernet, icmp, ipv4, udp};
+use holdfast_packet::{
+    ArrayVec, BURST, Destination, MacAddr, Nanos, PacketBuf, ethernet, icmp, ipv4, udp,
+};
 use rustix::event::epoll;
 use rustix::io::{read, readv};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -42,6 +45,8 @@ pub struct Queue {
     pub(crate) cluster_ports: Arc<ClusterPorts>,
     pub(crate) to_host: Option<Arc<HostPort>>,
     pub(crate) from_host: Option<Arc<HostPort>>,
+    /// The fanout program's table, if the interface has several queues.
+    pub(crate) destinations: Option<Arc<Destinations>>,
     /// The source of the merged frames that are kept from the ring.
     pub(crate) tap: Option<OwnedFd>,
     host_watch: DeviceWatch,
@@ -121,6 +126,7 @@ impl Queue {
             sender,
             joins_esp: false,
             ages: None,
+            destinations: None,
             cluster_ports,
             to_host,
             from_host,
@@ -154,12 +160,31 @@ impl Queue {
         self.ring.watch()
     }
 
-    /// Replaces the receive ring, which takes some milliseconds.
+    /// Replaces the receive rings of all queues of an interface, which takes some milliseconds each.
     ///
     /// # Errors
-    /// Fails if the kernel has no memory for the new ring.
-    pub fn reopen(self) -> io::Result<Self> {
+    /// Fails if the kernel has no memory for a new ring.
+    pub fn reopen_all(mut queues: Vec<Self>) -> io::Result<Vec<Self>> {
+        let Some(last) = queues.pop() else { return Ok(queues) };
+        let (mut reopened, mut last) = (Vec::new(), last.reopen()?);
+        for queue in queues {
+            // In the fanout group, a socket with a new ring changes places with the last one.
+            reopened.push(queue.reopen()?);
+            last = last.reopen()?;
+        }
+        reopened.push(last);
+        Ok(reopened)
+    }
+
+    fn reopen(self) -> io::Result<Self> {
         Ok(Self { ring: self.ring.reopen()?, ..self })
+    }
+
+    /// See [`Port::steer`](holdfast_packet::Port::steer).
+    pub fn steer(&self, now: Nanos, destination: Destination, worker: u32) {
+        if let Some(destinations) = &self.destinations {
+            destinations.steer(now, destination, worker);
+        }
     }
 
     /// Returns a descriptor that is readable while a frame waits in the kernel.

@@ -1,6 +1,7 @@
 //! Tests against the kernel. Each has a veth pair in a network namespace of its own, and needs root.
 
 mod esp;
+mod fanout;
 mod host;
 mod ike_ports;
 mod linux_6_1;
@@ -104,14 +105,15 @@ impl Site {
     }
 
     fn start() -> Self {
-        Self::start_with(true)
+        Self::start_with(2, true)
     }
 
-    fn start_with(merges_esp: bool) -> Self {
+    fn start_with(workers: u16, merges_esp: bool) -> Self {
         let (interface, queues, mut keeper) = Interface::open(Options {
             name: "eth0",
             own: OWN,
-            workers: 2,
+            workers,
+            nat_traversal_port: 4_500,
             mtu_max: 1_500,
             virtual_macs: Vec::new(),
             all_multicast: true,
@@ -343,7 +345,7 @@ fn merged_frames_are_split_across_bursts_and_joined_again_for_sending() {
 
         let (far_end, filter) =
             (Link::named("wire").unwrap().index(), site.interface.filter.for_sockets().unwrap());
-        let mut ring = packet_ring::PacketRing::open(far_end, &filter, 1).unwrap().remove(0);
+        let mut ring = packet_ring::PacketRing::open(far_end, &filter, None, 1).unwrap().remove(0);
         site.queues[0].to_host = None;
         assert_eq!(
             site.queues[0]

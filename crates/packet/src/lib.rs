@@ -93,7 +93,9 @@ pub use fast_path_v6::FastPathHeaderV6;
 pub use flow::{FlowKey, PackedFlow, siphash_2_4};
 pub use flow_v6::{Flow, FlowKeyV6, PackedFlowV6};
 pub use ip_flow::IpFlow;
-pub use port::{BURST, LONG_FRAME_MAX, MEMORY_PORT_QUEUE_FRAMES, MemoryPort, Port, Side};
+pub use port::{
+    BURST, Destination, LONG_FRAME_MAX, MEMORY_PORT_QUEUE_FRAMES, MemoryPort, Port, Side,
+};
 pub use time::Nanos;
 pub use vlan::VlanId;
 

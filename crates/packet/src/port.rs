@@ -1,8 +1,9 @@
 //! The datapath's interface to a NIC port, and an in-memory implementation.
 
-use crate::{HeapBuf, MacAddr, PacketBuf};
+use crate::{HeapBuf, MacAddr, Nanos, PacketBuf};
 use arrayvec::ArrayVec;
 use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddrV4};
 
 /// The maximum number of packets in one receive or transmit call.
 pub const BURST: usize = 64;
@@ -63,6 +64,9 @@ pub trait Port {
     /// second.
     fn send_control_frames(&mut self) {}
 
+    /// Asks for later frames to `destination` to arrive at `worker`. A port may ignore this.
+    fn steer(&mut self, _now: Nanos, _destination: Destination, _worker: u32) {}
+
     /// Allocates a buffer of `len` bytes with unspecified contents and headroom for all headers.
     /// Returns `None` if the pool is empty or `len` exceeds the buffer size.
     fn alloc(&mut self, len: usize) -> Option<Self::Buf>;
@@ -83,6 +87,20 @@ pub trait Port {
     /// Returns the size of the largest IP packet that the port sends, in bytes, excluding the
     /// Ethernet header.
     fn mtu(&self) -> u16;
+}
+
+/// The part of a cleartext packet's destination that decides which SA encrypts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    /// The address of a peer, or of a host behind one.
+    Host(IpAddr),
+    /// A TCP or UDP port of a NAT address, which stands for its whole block.
+    NatPort(SocketAddrV4),
+}
+
+impl Destination {
+    /// The number of ports in a block. A block begins at a multiple of this number.
+    pub const BLOCK_PORTS: u16 = 64;
 }
 
 /// The capacity of each queue of a [`MemoryPort`], in frames. A full queue rejects frames like a

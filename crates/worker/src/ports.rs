@@ -3,7 +3,7 @@
 use holdfast_datapath::TrunkPort;
 use holdfast_dpdk_wrap::{Mbuf, Mempool, QueuePair};
 use holdfast_netdev::Queue;
-use holdfast_packet::{ArrayVec, BURST, MacAddr, Port};
+use holdfast_packet::{ArrayVec, BURST, Destination, MacAddr, Nanos, Port};
 
 /// A worker's queues on either kind of port.
 #[derive(Debug)]
@@ -51,6 +51,12 @@ impl Port for AnyQueue {
     fn send_control_frames(&mut self) {
         if let Self::Dpdk(queue) = self {
             queue.send_control_frames();
+        }
+    }
+
+    fn steer(&mut self, now: Nanos, destination: Destination, worker: u32) {
+        if let Self::Shared { queue, .. } = self {
+            queue.steer(now, destination, worker);
         }
     }
 
@@ -144,6 +150,10 @@ impl Port for AnyPort {
 
     fn send_control_frames(&mut self) {
         self.0.send_control_frames();
+    }
+
+    fn steer(&mut self, now: Nanos, destination: Destination, worker: u32) {
+        self.0.steer(now, destination, worker);
     }
 
     fn alloc(&mut self, len: usize) -> Option<Mbuf> {

@@ -39,6 +39,24 @@ fn expect_rekey(setup: &TestSetup) {
     setup.wait_for("a new Child SA", |it| inbound_spis(it).iter().any(|spi| !before.contains(spi)));
 }
 
+/// Checks that the packets of new connections arrive at the workers that have their SAs.
+fn expect_few_handoffs(setup: &TestSetup, member: u8) {
+    let counters = || {
+        let answer = setup.cluster.run_cli(member, &["counters"]).expect("counters");
+        ["handed_off", "opened", "sealed"].map(|name| {
+            let mut rows = answer["counters"].as_array().into_iter().flatten();
+            rows.find(|row| row["name"] == name).and_then(|row| row["value"].as_u64()).unwrap_or(0)
+        })
+    };
+
+    let before = counters();
+    setup.expect_traffic();
+    let after = counters();
+    let [handed_off, opened, sealed] = std::array::from_fn(|at| after[at] - before[at]);
+    assert!(opened > 0 && sealed > 0, "{before:?}, {after:?}");
+    assert_eq!(handed_off, 0, "of {opened} and {sealed} packets");
+}
+
 /// Member 1 shares one interface with two workers, and has the `driver` of an earlier release. Member 2
 /// shares two interfaces, and member 3 has one DPDK port. All are on one segment.
 #[test]
@@ -95,8 +113,10 @@ fn shared_interfaces_and_single_ports_serve_and_fail_over() {
         let download = download.finish().expect("a download");
         assert_eq!((download.failure, &download.sha256), (None, &setup.testbed.content.sha256));
         assert_eq!(setup.dropped(member, "cut_by_port"), 0);
-        if member == 2 {
-            expect_rekey(&setup);
+        match member {
+            1 => expect_few_handoffs(&setup, member),
+            2 => expect_rekey(&setup),
+            _ => {}
         }
     }
 

@@ -79,14 +79,16 @@ impl SharedPort {
     /// Replaces the rings. The interface and the machine's own traffic are not touched.
     pub(in crate::daemon::worker) fn reopen(&mut self, users: &PortUsers) -> io::Result<()> {
         let mut rings = std::mem::take(&mut self.rings);
-        let reopen = |any| match any {
-            AnyQueue::Shared { queue, packets, long } => {
-                Ok(AnyQueue::Shared { queue: Box::new(queue.reopen()?), packets, long })
-            }
-            other => Ok(other),
+        let take_apart = |any| match any {
+            AnyQueue::Shared { queue, packets, long } => Some((*queue, (packets, long))),
+            _ => None,
         };
-        let queues: io::Result<Vec<_>> = users.withdraw().into_iter().map(reopen).collect();
-        users.replace(queues?);
+        let (queues, pools): (_, Vec<_>) =
+            users.withdraw().into_iter().filter_map(take_apart).unzip();
+
+        let queues = Queue::reopen_all(queues)?.into_iter().map(Box::new);
+        let join = |(queue, (packets, long))| AnyQueue::Shared { queue, packets, long };
+        users.replace(queues.zip(pools).map(join));
 
         rings.iter_mut().for_each(RingWatch::forget);
         self.rings = rings;

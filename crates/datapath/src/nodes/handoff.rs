@@ -99,9 +99,16 @@ impl<P: Port> Nodes<P> {
         let kind = if K::ETHER_TYPE == ethernet::TYPE_IPV4 { Kind::ClearV4 } else { Kind::ClearV6 };
         let (own, generation) = (self.handoff.own(), context.tables.generation);
         let (mut own_named, mut staying) = (Runs::new(), ArrayVec::new());
+        let [_, is_shared] = context.tables.member.is_shared;
         for (sa, packets) in named.over(outgoing) {
             let sa = sa.map(|named| self.nearest(context, named));
             let others = sa.filter(|sa| sa.worker != own && *sa != SaRef::MEMBER);
+            if is_shared
+                && let Some(sa) = others
+                && let Some(buf) = packets.first().and_then(|packet| packet.buf.as_ref())
+            {
+                self.steer(context, buf.bytes(), sa);
+            }
             for packet in packets {
                 let (inner, Some(buf)) = (packet.inner(), packet.buf.take()) else { continue };
                 if let Some(SaRef { worker, slot }) = others {

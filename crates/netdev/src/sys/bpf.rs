@@ -15,6 +15,9 @@ const LINK_CREATE: u32 = 28;
 const GROWS_ON_DEMAND: u32 = 1;
 const CAN_BE_MAPPED: u32 = 1 << 10;
 
+/// The size to which the kernel pads an entry of a [`MapKind::SharedArray`].
+pub(crate) const SHARED_ENTRY_BYTES: usize = 8;
+
 /// The log level at which the verifier writes errors and statistics, but no instructions.
 const LOG_ERRORS: u32 = 4;
 const LOG_BYTES: usize = 1 << 16;

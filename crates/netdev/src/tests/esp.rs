@@ -40,7 +40,8 @@ fn send_from_gateway(
     lens: &[usize],
 ) -> (Vec<Vec<u8>>, usize, Vec<Vec<u8>>) {
     let (index, filter) = (Link::named("wire").unwrap().index(), &site.interface.filter);
-    let ring = packet_ring::PacketRing::open(index, &filter.for_sockets().unwrap(), 1).unwrap();
+    let ring =
+        packet_ring::PacketRing::open(index, &filter.for_sockets().unwrap(), None, 1).unwrap();
     let (ring, sender) = (ring.into_iter().next().unwrap(), site.wire.try_clone().unwrap());
     let mut gateway = Queue::new(ring, sender, NEIGHBOUR_MAC, 1_500, Default::default());
     gateway.joins_esp = site.queues[0].joins_esp;
@@ -82,7 +83,7 @@ fn esp_over_ipv6_is_joined_unless_merging_is_turned_off() {
 
     drop(site);
     let (sent, on_wire, received) =
-        send_from_gateway(&mut Site::start_with(false), true, &[1_400; 9]);
+        send_from_gateway(&mut Site::start_with(2, false), true, &[1_400; 9]);
     assert_eq!(on_wire, 9);
     assert!(received == sent);
 }
@@ -97,7 +98,8 @@ fn cross_wire(site: &mut Site, to: &str, spis: &[u8]) -> (usize, Vec<u8>) {
     let mut admit_all = bpf::Assembler::default();
     admit_all.set(bpf::Register::R0, i32::MAX).exit();
     let admit_all = sys::bpf::load(sys::bpf::Hook::Socket, admit_all.finish()).unwrap();
-    let mut observer = packet_ring::PacketRing::open(site.interface.index, &admit_all, 1).unwrap();
+    let mut observer =
+        packet_ring::PacketRing::open(site.interface.index, &admit_all, None, 1).unwrap();
 
     let esp = |(spi, sequence): (&u8, u8)| [vec![0, 0, 0, *spi], vec![sequence; DATAGRAM_LEN - 4]];
     let payload = Vec::from_iter(spis.iter().zip(1..).flat_map(esp).flatten());
@@ -140,7 +142,7 @@ fn kernel_merges_only_the_esp_that_it_receives_for_the_gateway() {
     assert_eq!(cross_wire(&mut site, "192.0.2.10:443", &[1; 3]), (3, Vec::new()));
 
     drop(site);
-    assert_eq!(cross_wire(&mut Site::start_with(false), "192.0.2.10:4500", &[1; 3]).0, 3);
+    assert_eq!(cross_wire(&mut Site::start_with(2, false), "192.0.2.10:4500", &[1; 3]).0, 3);
 }
 
 #[test]

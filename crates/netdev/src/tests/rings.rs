@@ -30,7 +30,7 @@ fn stopped_ring_is_found_and_reopened_without_privileges_but_an_idle_or_unread_r
     let privileged = rustix::thread::capabilities(None).unwrap();
     let none = rustix::thread::CapabilitySets { effective: CapabilitySet::empty(), ..privileged };
     rustix::thread::set_capabilities(None, none).unwrap();
-    site.queues = site.queues.drain(..).map(|queue| queue.reopen().unwrap()).collect();
+    site.queues = Queue::reopen_all(site.queues).unwrap();
     rustix::thread::set_capabilities(None, privileged).unwrap();
 
     assert_eq!(site.receiver_of(&datagram(OWN, 4_500)), "holdfast");
