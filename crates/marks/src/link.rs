@@ -285,6 +285,21 @@ mod tests {
     }
 
     #[test]
+    fn link_is_congested_only_if_a_full_window_has_lengthened_the_round_trip() {
+        let is_congested = |bytes, round_trip_ms| {
+            let mut link = with_updates(&[0]);
+            link.shortest_round_trip_ns = Some(5_000_000);
+            link.in_flight[0].bytes = bytes;
+            link.on_reply(Nanos::from_ms(round_trip_ms), 2, 7, version(2));
+            link.is_congested
+        };
+
+        assert!(is_congested(1 << 20, 7));
+        assert!(!is_congested(1 << 20, 6));
+        assert!(!is_congested(1, 7));
+    }
+
+    #[test]
     fn probes_slow_down_as_the_silence_lasts() {
         let mut link = with_updates(&[0]);
         for (now_ms, next_ms) in [(2, 4), (40, 50), (400, 450)] {
