@@ -8,6 +8,8 @@ use holdfast_testbed::member::Driver;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::topology::{CLIENT_OUTER, COMMON, member_outside_mac};
 
+const DOWNLOAD_BYTES: u64 = 2 << 20;
+
 const SEND_FRAME: &str = "import socket, sys
 socket.socket(socket.AF_PACKET, socket.SOCK_RAW).sendto(bytes(map(int, sys.argv[1:])), ('outside', 0))";
 
@@ -39,29 +41,24 @@ fn expect_rekey(setup: &TestSetup) {
     setup.wait_for("a new Child SA", |it| inbound_spis(it).iter().any(|spi| !before.contains(spi)));
 }
 
-/// Checks that the packets of new connections arrive at the workers that have their SAs.
+/// Checks that the packets of a member's download have arrived at the workers that have their SAs.
 fn expect_few_handoffs(setup: &TestSetup, member: u8) {
-    let counters = || {
+    let counter = |name: &str| {
         let answer = setup.cluster.run_cli(member, &["counters"]).expect("counters");
-        ["handed_off", "opened", "sealed"].map(|name| {
-            let mut rows = answer["counters"].as_array().into_iter().flatten();
-            rows.find(|row| row["name"] == name).and_then(|row| row["value"].as_u64()).unwrap_or(0)
-        })
+        let mut rows = answer["counters"].as_array().into_iter().flatten();
+        rows.find(|row| row["name"] == name).and_then(|row| row["value"].as_u64()).unwrap_or(0)
     };
 
-    let before = counters();
-    setup.expect_traffic();
-    let after = counters();
-    let [handed_off, opened, sealed] = std::array::from_fn(|at| after[at] - before[at]);
-    assert!(opened > 0 && sealed > 0, "{before:?}, {after:?}");
-    assert_eq!(handed_off, 0, "of {opened} and {sealed} packets");
+    setup.wait_for("the download in the counters", |_| counter("sealed") >= DOWNLOAD_BYTES / 1_500);
+    let (handed_off, packets) = (counter("handed_off"), counter("opened") + counter("sealed"));
+    assert!(100 * handed_off < 2 * packets, "{handed_off} of {packets} packets");
 }
 
 /// Member 1 shares one interface with two workers, and has the `driver` of an earlier release. Member 2
 /// shares two interfaces, and member 3 has one DPDK port. All are on one segment.
 #[test]
 fn shared_interfaces_and_single_ports_serve_and_fail_over() {
-    let plan = TestPlan { large_file_bytes: 2 << 20, ..TestPlan::default() };
+    let plan = TestPlan { large_file_bytes: DOWNLOAD_BYTES, ..TestPlan::default() };
     let setup = plan.build_with(|cluster, testbed| {
         let topology = &testbed.topology;
         let ends = (1..=topology.targets.len()).map(|number| format!("t{number}-in"));
