@@ -154,9 +154,10 @@ impl AccessPolicy {
     /// Returns a value that is equal for local users whose logins have the same results.
     pub(super) fn class_of_user(&self, name: &str, user: &Prospect) -> (&[String], [Vec<&str>; 2]) {
         let rules = self.rules();
-        let relevant = self.relevant_to(user).into_iter().map(|it| it.name.as_str());
+        // The connections without a `remote_id` admit every user, and there may be one for each group.
+        let naming = rules.naming_user(&user.proof.identity).map(|it| it.name.as_str());
         let namesakes = rules.with_name_of(&user.proof.identity).map(|it| it.name.as_str());
-        (rules.groups.of_local_user(name), [relevant.collect(), namesakes.collect()])
+        (rules.groups.of_local_user(name), [naming.collect(), namesakes.collect()])
     }
 
     /// Returns the connections that admit a peer's identity and its kind of credentials.

@@ -101,6 +101,8 @@ pub(crate) struct ConnectionIndex {
     /// The indices of the connections whose `remote_id` is a pattern or absent, the most specific
     /// first.
     broad: Vec<usize>,
+    /// The indices of the connections whose `remote_id` is a pattern.
+    patterns: Vec<usize>,
     /// The cluster VIPs at which connections with `auth = "radius"` accept peers. `None` stands for
     /// all VIPs.
     radius_at: Vec<Option<IpAddr>>,
@@ -118,7 +120,11 @@ impl ConnectionIndex {
         for (place, connection) in sorted {
             index.by_name.insert(connection.name.clone(), place);
             match &connection.remote_identity {
-                None | Some(Identity::Pattern(_)) => index.broad.push(place),
+                None => index.broad.push(place),
+                Some(Identity::Pattern(_)) => {
+                    index.broad.push(place);
+                    index.patterns.push(place);
+                }
                 Some(identity) => index.exact.entry(key_of(identity)).or_default().push(place),
             }
             let is_radius = connection.remote_auth == RemoteAuth::Eap(Offer::Relay);
@@ -260,6 +266,14 @@ impl<'a> Rules<'a> {
         let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
         let connections = self.connections;
         exact.filter_map(move |place| connections.get(*place))
+    }
+
+    /// Returns the connections that have a `remote_id`, and admit the local user `identity` by it.
+    pub(super) fn naming_user(&self, identity: &Identity) -> impl Iterator<Item = &'a Connection> {
+        let connections = self.connections;
+        let patterns = self.index.patterns.iter().filter_map(move |place| connections.get(*place));
+        let all = self.with_name_of(identity).chain(patterns);
+        all.filter(|it| admits(it, identity, Some(&Evidence::Password)))
     }
 
     /// Returns the names of the backup tunnels that may take the peers of a disabled connection.
