@@ -31,6 +31,13 @@ impl Settings {
             && self.forcing_udp_for_unnamed().any(|it| it.admission.allows_source(sender))
     }
 
+    /// Returns whether UDP is forced for a peer of `connection` that moves to the address `to`. Over
+    /// IPv6, the peer gets no more than at a login from there.
+    pub(crate) fn forces_udp_after_move(&self, connection: &str, to: IpAddr) -> bool {
+        self.connection(connection).is_some_and(|it| it.force_udp)
+            && (to.is_ipv4() || self.forces_udp_for(to))
+    }
+
     /// Returns the local end of `path` for NAT detection, which is wrong if the gateway `fakes_nat`.
     pub(crate) fn hashed_end(&self, path: Path, fakes_nat: bool) -> SocketAddr {
         let mut end = self.config.local_end(path);

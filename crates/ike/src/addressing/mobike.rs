@@ -81,8 +81,8 @@ impl IkeSa {
             // Only a move may change the encapsulation, so other answers keep up a faked NAT.
             let mut fakes_nat = self.nat.local;
             if is_move {
-                let connection = cx.settings.connection(self.authenticated.connection());
-                let forces_udp = connection.is_some_and(|it| it.force_udp);
+                let connection = self.authenticated.connection();
+                let forces_udp = cx.settings.forces_udp_after_move(connection, path.remote.ip());
                 let spis = [self.spi_i(), self.spi_r()];
                 let nat = cx.settings.detect_nat(contents, spis, path, forces_udp);
                 fakes_nat = forces_udp && nat.local;

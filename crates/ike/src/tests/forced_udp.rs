@@ -85,6 +85,17 @@ fn mobike_move_to_another_public_address_keeps_udp_while_the_option_is_set() {
 }
 
 #[test]
+fn mobike_move_to_ipv6_forces_udp_only_at_an_address_that_the_connection_names() {
+    let mut config = gateway(true);
+    config.connections[0].remote_addresses = vec!["2001:db8::1".parse().unwrap()];
+    let settings = Settings::new(config);
+
+    let forced = ["203.0.113.1", "2001:db8::1", "2001:db8::2"]
+        .map(|to| settings.forces_udp_after_move("road", to.parse().unwrap()));
+    assert_eq!(forced, [true, true, false]);
+}
+
+#[test]
 fn gateway_fakes_no_nat_for_a_peer_that_is_behind_one() {
     let mut pair = Pair::new(gateway(true), ClientConfig { pretend_nat: true, ..client() }, 1);
     assert!(pair.connect());
