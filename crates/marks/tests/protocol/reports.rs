@@ -90,9 +90,10 @@ impl Pair {
 #[test]
 fn gate_is_open_only_while_the_owner_is_the_only_voter() {
     let mut pair = Pair::leading(view(1));
+    assert_eq!(pair.owner.mark_count(), 0);
     let next = pair.receive(1) + 1;
     assert!(pair.passes(next));
-    assert_eq!(pair.wakes, 1);
+    assert_eq!((pair.wakes, pair.owner.mark_count()), (1, 1));
 
     pair.order(view(2));
     assert!(!pair.passes(next));
