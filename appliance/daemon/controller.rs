@@ -242,6 +242,7 @@ pub struct Controller {
     repairs: [repair::Repair; 2],
     silences: [dead_ports::Silence; 2],
     next_housekeeping: Nanos,
+    next_steering: Nanos,
     workers_checked: Nanos,
     unix_time: UnixTimeConverter,
     started: Nanos,
@@ -300,6 +301,7 @@ impl Controller {
             repairs: Default::default(),
             silences: Default::default(),
             next_housekeeping: Nanos::ZERO,
+            next_steering: Nanos::ZERO,
             workers_checked: Nanos::ZERO,
             unix_time: UnixTimeConverter::new(clock::now(), clock::unix_ms()),
             started: clock::now(),
@@ -549,6 +551,7 @@ impl Controller {
             self.follow_machine()?;
             self.follow_level();
             self.update_guardian();
+            self.update_steering(now);
             self.publish_counters()?;
             self.check_resources(now)?;
         }

@@ -498,6 +498,7 @@ fn member_config(
             },
             ike: IkeConfig {
                 steering: workers.steering(),
+                steers_cleartext: workers.steers_cleartext(),
                 ..ike_config(traffic, traffic.outside.queues.into())
             },
             targets: traffic.targets.clone(),
@@ -564,7 +565,7 @@ fn network(prefix: config::Prefix) -> Prefix {
     Prefix { address: prefix.address().into(), length: prefix.length() }
 }
 
-fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
+pub(crate) fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
     let (addresses, own) = (&traffic.addresses, &traffic.outside);
     // The port's own network and gateway take precedence, because each member may be in a different
     // subnet.

@@ -60,6 +60,7 @@ use holdfast_datapath::{
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics, ResetScope};
 use holdfast_ike::EspSteering;
 use holdfast_member::WorkerWatchdog;
+use holdfast_member::steering::CleartextSteering;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
 use holdfast_worker::{ControllerRings, Queues, WorkerBuilder};
@@ -180,6 +181,7 @@ pub struct WorkerSet {
     /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
     inside_port: usize,
     steering: EspSteering,
+    steers_cleartext: bool,
     /// The threads of the ports that exist.
     monitors: [Option<PortMonitor>; PORTS],
     /// The DPDK environment and the packet buffer pool, or `None` for a witness (a member without
@@ -239,7 +241,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         held,
         handoff,
         mut outside,
-        inside,
+        mut inside,
         local,
         local_queues,
         queues,
@@ -251,6 +253,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let macs = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
     let steering = outside.steer_esp(plan.outside.queues, plan.nat_traversal_port);
+    let steers_cleartext = inside.as_mut().is_some_and(|it| it.steer_cleartext(plan.inside.queues));
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     let mut cipher_groups = cipher_groups::of_workers(&plan.dpdk.cpus, queues.len());
     let sleep = |(worker, own)| {
@@ -264,6 +267,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         macs,
         inside_port,
         steering,
+        steers_cleartext,
         claims,
         dpdk: Some(Box::new((eal, pool))),
         ..WorkerSet::default()
@@ -332,6 +336,18 @@ impl WorkerSet {
     /// Returns the way in which the outside NIC distributes ESP packets to the workers.
     pub const fn steering(&self) -> EspSteering {
         self.steering
+    }
+
+    /// Returns whether the inside NIC can choose a worker by a packet's destination.
+    pub const fn steers_cleartext(&self) -> bool {
+        self.steers_cleartext
+    }
+
+    /// Has the inside NIC steer its packets in this way.
+    pub fn steer_cleartext(&self, wanted: CleartextSteering) {
+        if let Some(Some(monitor)) = self.monitors.get(self.inside_port) {
+            monitor.steer(wanted);
+        }
     }
 
     /// Returns the MAC addresses of the outside and inside ports.

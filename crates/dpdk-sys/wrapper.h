@@ -374,6 +374,49 @@ holdfast_port_steer_esp(uint16_t port, uint16_t queues, enum holdfast_esp_kind k
 	return 0;
 }
 
+/* Installs a flow rule that gives the packets for a network to a queue. `address` and `mask` have 16 bytes
+ * for IPv6, and 4 otherwise. Returns the rule, or NULL if the port does not support it. */
+static inline void *
+holdfast_port_steer_network(uint16_t port, int is_v6, const uint8_t *address, const uint8_t *mask,
+	uint16_t queue)
+{
+	struct rte_flow_attr attr = { .ingress = 1 };
+	struct rte_flow_item_ipv4 v4[2];
+	struct rte_flow_item_ipv6 v6[2];
+	struct rte_flow_action_queue to = { .index = queue };
+	struct rte_flow_item pattern[] = {
+		{ .type = RTE_FLOW_ITEM_TYPE_ETH },
+		{ .type = RTE_FLOW_ITEM_TYPE_IPV4, .spec = &v4[0], .mask = &v4[1] },
+		{ .type = RTE_FLOW_ITEM_TYPE_END },
+	};
+	struct rte_flow_action actions[] = {
+		{ .type = RTE_FLOW_ACTION_TYPE_QUEUE, .conf = &to },
+		{ .type = RTE_FLOW_ACTION_TYPE_END },
+	};
+	struct rte_flow_error error;
+
+	memset(v4, 0, sizeof(v4));
+	memset(v6, 0, sizeof(v6));
+	if (is_v6) {
+		memcpy(&v6[0].hdr.dst_addr, address, 16);
+		memcpy(&v6[1].hdr.dst_addr, mask, 16);
+		pattern[1] = (struct rte_flow_item){ .type = RTE_FLOW_ITEM_TYPE_IPV6, .spec = &v6[0], .mask = &v6[1] };
+	} else {
+		memcpy(&v4[0].hdr.dst_addr, address, 4);
+		memcpy(&v4[1].hdr.dst_addr, mask, 4);
+	}
+	return rte_flow_create(port, &attr, pattern, actions, &error);
+}
+
+/* Removes a rule of holdfast_port_steer_network. 0 or a negative errno. */
+static inline int
+holdfast_port_remove_rule(uint16_t port, void *rule)
+{
+	struct rte_flow_error error;
+
+	return rte_flow_destroy(port, rule, &error);
+}
+
 /* Reads the link state without waiting for the device. Returns 0 or a negative errno. */
 static inline int
 holdfast_port_link(uint16_t port, int *up, uint32_t *speed_mbps)

@@ -55,6 +55,7 @@ struct Setup {
     frees_fast: bool,
     mac: MacAddr,
     mtu: u16,
+    network_rules: steering::NetworkRules,
 }
 
 /// A DPDK Ethernet port, either `Port<Stopped>` or `Port<Started>`.
@@ -206,7 +207,8 @@ impl Port<Stopped> {
         let (unicast_filters, refusals) = device.receive(filters.clone(), options.promiscuous);
         let running = Arc::new(Running { device, id, joined, too_long, refusals, unicast_filters });
 
-        let setup = Box::new(Setup { options: *options, filters, pool, frees_fast, mac, mtu });
+        let (options, network_rules) = (*options, steering::NetworkRules::new());
+        let setup = Box::new(Setup { options, filters, pool, frees_fast, mac, mtu, network_rules });
         let port = Port { state: Started { running, links, setup } };
         let queue_pairs = port.queue_pairs();
         Ok((port, queue_pairs))

@@ -114,6 +114,8 @@ pub(crate) struct Load {
     pub(crate) burst: usize,
     /// The number of workers that the benchmark's SAs are distributed over.
     pub(crate) workers: u32,
+    /// Whether the outbound SAs are placed for a NIC that steers by the destination address.
+    pub(crate) is_steered: bool,
 }
 
 /// The default size of the anti-replay window, in packets.
@@ -134,7 +136,14 @@ impl Load {
             services: false,
             burst: BURST,
             workers: 1,
+            is_steered: false,
         }
+    }
+
+    /// Returns the worker that has the outbound SA number `sa`.
+    pub(crate) fn outbound_worker(&self, sa: u32) -> u32 {
+        let bits = holdfast_packet::Destination::Host(host(sa).into()).queue_bits();
+        bits.filter(|_| self.is_steered).unwrap_or(sa) % self.workers
     }
 
     /// Returns a label for the direction and any non-default encapsulation, such as `encrypt-udp`.

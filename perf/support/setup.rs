@@ -149,7 +149,8 @@ pub(crate) fn tables(load: &Load) -> Tables {
     };
     for sa in 0..load.sas {
         let parameters = load.parameters(sa);
-        let reference = SaRef { worker: sa % load.workers, slot: parameters.inbound_spi.into() };
+        let reference =
+            SaRef { worker: load.outbound_worker(sa), slot: parameters.inbound_spi.into() };
         tables.spd.insert(parameters.selectors, reference);
     }
     if load.services {

@@ -530,7 +530,8 @@ fn tap_port_delivers_replies_to_the_neighbour_of_the_sending_worker() {
                 burst.iter().any(|mbuf| mbuf.bytes().ends_with(b"reply"))
             });
             let spi = Spi::new(0x1000 + sender as u32).unwrap();
-            assert_eq!(receiver, Some(spi.outbound_worker(3) as usize));
+            let layout = holdfast_ipsec::WorkerLayout::new(3, false);
+            assert_eq!(receiver, Some(spi.outbound_worker(layout) as usize));
         }
     });
 }

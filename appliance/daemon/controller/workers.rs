@@ -7,6 +7,9 @@ use holdfast_member::Input;
 use holdfast_packet::{Nanos, Side};
 use std::collections::BTreeSet;
 
+/// The interval between two updates of the inside NIC's steering.
+const STEERING_MS: u64 = 1_000;
+
 impl Controller {
     pub(super) fn check_ports(&mut self) -> Result<(), ControllerError> {
         if self.parts.workers.count() == 0 {
@@ -78,6 +81,18 @@ impl Controller {
             Side::ALL.into_iter().try_for_each(|side| self.handle(Input::Overloaded(side)))?;
         }
         Ok(())
+    }
+
+    /// Has the inside NIC follow the configuration and the sites' workers.
+    pub(super) fn update_steering(&mut self, now: Nanos) {
+        if now < self.next_steering {
+            return;
+        }
+
+        self.next_steering = now.plus_ms(STEERING_MS);
+        if let Some(wanted) = self.parts.member.cleartext_steering() {
+            self.parts.workers.steer_cleartext(wanted);
+        }
     }
 
     /// Publishes the worker and port counters, and reports the packet count to the member.

@@ -8,6 +8,7 @@ use holdfast_dpdk_wrap::{
     DpdkError, Mempool, Port, PortStatistics, QueuePair, ResetScope, SocketDrops, Started,
 };
 use holdfast_ike::EspSteering;
+use holdfast_member::steering::{CleartextSteerer, CleartextSteering};
 use holdfast_packet::Nanos;
 use holdfast_worker::AnyQueue;
 use std::task::Poll;
@@ -24,6 +25,8 @@ pub(super) struct DedicatedPort {
     long: Mempool,
     /// The number of workers and the UDP port for which ESP is steered, on the outside port.
     steering: Option<(u16, u16)>,
+    /// The steering of the inside port, if its NIC has any.
+    cleartext: Option<CleartextSteerer>,
     /// Whether the last attempt to reopen the port has failed. Its driver must then be left alone.
     has_failed: bool,
     rejoin_at: Nanos,
@@ -37,6 +40,7 @@ impl DedicatedPort {
             port,
             long,
             steering: None,
+            cleartext: None,
             has_failed: false,
             rejoin_at: Nanos::ZERO,
             rejoin_doublings: 0,
@@ -46,7 +50,47 @@ impl DedicatedPort {
     /// Steers ESP to the workers, now and after every reopening.
     pub(super) fn steer_esp(&mut self, workers: u16, udp_port: u16) -> EspSteering {
         self.steering = Some((workers, udp_port));
-        steering::steer_esp(&self.port, workers, udp_port)
+        steering::steer_esp(&mut self.port, workers, udp_port)
+    }
+
+    /// Prepares to steer cleartext to the workers, and returns whether the NIC can.
+    pub(super) fn steer_cleartext(&mut self, workers: u16) -> bool {
+        self.cleartext = steering::steer_cleartext(&mut self.port, workers);
+        self.cleartext.is_some()
+    }
+
+    /// Takes one step towards the steering that was last wanted.
+    pub(super) fn advance_steering(
+        &mut self,
+        wanted: Option<CleartextSteering>,
+        users: &PortUsers,
+    ) {
+        let is_usable = self.is_usable();
+        let Some(steerer) = &mut self.cleartext else { return };
+        if let Some(wanted) = wanted {
+            steerer.follow(wanted);
+        }
+        if !is_usable || steerer.is_settled() {
+            return;
+        }
+
+        let needs_idle_queues = steerer.needs_idle_queues();
+        if needs_idle_queues {
+            drop(users.withdraw());
+        }
+        if let Err(refusal) = steerer.step(&mut steering::Nic(&mut self.port)) {
+            steering::warn_of_refused_key(&self.port, &refusal);
+        }
+        if needs_idle_queues {
+            self.renew_queues(users);
+        }
+    }
+
+    fn renew_queues(&mut self, users: &PortUsers) {
+        match self.port.renew_queues() {
+            Ok(queues) => self.hand_out(queues, users),
+            Err(_) => self.has_failed = true,
+        }
     }
 
     fn is_usable(&self) -> bool {
@@ -79,10 +123,7 @@ impl DedicatedPort {
     fn repair_bond(&mut self, now: Nanos, users: &PortUsers) {
         if self.port.detach_lost_links() {
             drop(users.withdraw());
-            match self.port.renew_queues() {
-                Ok(queues) => self.hand_out(queues, users),
-                Err(_) => self.has_failed = true,
-            }
+            self.renew_queues(users);
             self.rejoin_doublings = 0;
         } else if self.port.has_detached_links() && now >= self.rejoin_at {
             let Poll::Ready(outcome) = self.port.rejoin_links() else { return };
@@ -121,6 +162,7 @@ impl DedicatedPort {
         if let Some((workers, udp_port)) = self.steering {
             self.steer_esp(workers, udp_port);
         }
+        self.cleartext.iter_mut().for_each(CleartextSteerer::on_reopened);
         self.hand_out(queues, users);
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! thread then plays the workers of both.
 
 mod checks;
+mod cleartext;
 mod frames;
 mod port;
 mod wire;
@@ -117,6 +118,7 @@ fn check_features(wire: &mut Wire<'_>, plan: &Plan) {
     wire.check_virtual_mac();
     EspKind::ALL.into_iter().for_each(|kind| wire.check_steering(kind));
     wire.check_overflow();
+    wire.check_cleartext();
 }
 
 fn report(port: Option<&str>, check: &str, verdict: Verdict, what: String) {

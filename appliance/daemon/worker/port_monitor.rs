@@ -16,6 +16,7 @@ mod tests;
 use crate::common::clock;
 use holdfast_datapath::{LeaseCell, RingReceiver, RingSender, ring};
 use holdfast_dpdk_wrap::{PortStatistics, ResetScope};
+use holdfast_member::steering::CleartextSteering;
 use holdfast_packet::Nanos;
 use std::io;
 use std::sync::Arc;
@@ -92,6 +93,8 @@ pub(super) trait PortControl {
     /// Adds or removes a NIC port's filters for the virtual MAC addresses. Returns `false` if the
     /// driver refused. `is_retry` tells that it was asked for this change before.
     fn set_owner(&mut self, is_owner: bool, is_retry: bool) -> bool;
+    /// Takes one step towards the steering that is wanted now, or else was wanted last.
+    fn advance_steering(&mut self, wanted: Option<CleartextSteering>);
     /// Takes the queues from the workers, starts the port again and gives them new queues.
     fn reopen(&mut self, scope: ResetScope);
 }
@@ -101,6 +104,7 @@ pub(super) trait PortControl {
 pub(super) struct PortMonitor {
     snapshots: RingReceiver<PortSnapshot>,
     requests: RingSender<ResetScope>,
+    steering: RingSender<CleartextSteering>,
     last: PortSnapshot,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -116,6 +120,7 @@ impl PortMonitor {
     ) -> io::Result<Self> {
         let (reports, snapshots) = ring(WAITING_SNAPSHOTS_MAX);
         let (requests, inbox) = ring(1);
+        let (steering, wanted) = ring(1);
         let mut state = MonitorState::new(port, lease);
         state.query(clock::now());
         let last = state.snapshot.clone();
@@ -123,8 +128,9 @@ impl PortMonitor {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name("holdfast-ports".into());
-        let thread = thread.spawn(move || state.run(&stopped, &inbox, &reports, &*wake))?;
-        Ok(Self { snapshots, requests, last, stop, thread: Some(thread) })
+        let thread =
+            thread.spawn(move || state.run(&stopped, &inbox, &wanted, &reports, &*wake))?;
+        Ok(Self { snapshots, requests, steering, last, stop, thread: Some(thread) })
     }
 
     /// Takes the snapshots that arrived since the last call.
@@ -148,6 +154,11 @@ impl PortMonitor {
             self.last.link.is_up = false;
             self.wake();
         }
+    }
+
+    /// Passes on the wanted steering. A thread that has not taken the previous one gets a later one.
+    pub(super) fn steer(&self, wanted: CleartextSteering) {
+        let _repeated_soon = self.steering.push(wanted);
     }
 
     /// Makes the thread look at the lease and at its requests now.
@@ -214,6 +225,7 @@ impl<P: PortControl> MonitorState<P> {
         mut self,
         stop: &AtomicBool,
         requests: &RingReceiver<ResetScope>,
+        steering: &RingReceiver<CleartextSteering>,
         reports: &RingSender<PortSnapshot>,
         wake: &dyn Fn(),
     ) {
@@ -229,6 +241,7 @@ impl<P: PortControl> MonitorState<P> {
                 self.reopen(scope);
             }
             self.follow_lease(clock::now());
+            self.port.advance_steering(steering.pop());
             self.query(clock::now());
 
             // If the ring is full, the push is retried after the next query.

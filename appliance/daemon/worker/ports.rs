@@ -16,6 +16,7 @@ use holdfast_dpdk_wrap::{
     Started, Stopped, packet_sockets,
 };
 use holdfast_ike::EspSteering;
+use holdfast_member::steering::CleartextSteering;
 use holdfast_packet::{MacAddr, Nanos, Port as _, Side};
 use holdfast_worker::AnyQueue;
 use rustix::net::netdevice::name_to_index;
@@ -93,6 +94,14 @@ impl OpenPort {
         }
     }
 
+    /// Prepares a dedicated inside port to steer cleartext, and returns whether it can.
+    pub(super) fn steer_cleartext(&mut self, workers: u16) -> bool {
+        match &mut self.handle {
+            Handle::Dpdk(port) => port.steer_cleartext(workers),
+            Handle::Shared(_) => false,
+        }
+    }
+
     /// Returns the DPDK port, unless the interface is shared with the kernel.
     const fn dpdk(&self) -> Option<&Port<Started>> {
         match &self.handle {
@@ -157,6 +166,12 @@ impl PortControl for OpenPort {
         match &mut self.handle {
             Handle::Dpdk(_) => None,
             Handle::Shared(port) => Some(port.has_stopped_ring()),
+        }
+    }
+
+    fn advance_steering(&mut self, wanted: Option<CleartextSteering>) {
+        if let Handle::Dpdk(port) = &mut self.handle {
+            port.advance_steering(wanted, &self.users);
         }
     }
 

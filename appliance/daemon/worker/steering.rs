@@ -6,7 +6,7 @@ use crate::config;
 use holdfast_datapath::VirtualRouter;
 use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started};
 use holdfast_ike::{EspKinds, EspSteering};
-use holdfast_member::steering::{RssLimits, SteeredNic, steer};
+use holdfast_member::steering::{CleartextSteerer, Network, RssLimits, SteeredNic, steer};
 use holdfast_packet::{MacAddr, Side, ndp};
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -72,7 +72,7 @@ pub(super) fn filters_for(plan: &WorkerOptions, sides: &[Side], mac: MacAddr) ->
 
 /// Configures the outside NIC to deliver each ESP packet to the worker that handles its SA, as far
 /// as the driver allows, and logs and returns the outcome.
-pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspSteering {
+pub(super) fn steer_esp(port: &mut Port<Started>, workers: u16, udp_port: u16) -> EspSteering {
     let (steering @ EspSteering { by_spi, by_hash }, refusal) =
         steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {
@@ -100,19 +100,45 @@ pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> Es
     steering
 }
 
-pub(super) struct Nic<'a>(pub(super) &'a Port<Started>);
+/// Prepares the inside NIC to deliver cleartext to the workers that encrypt it, and logs the outcome.
+/// Returns `None` if the NIC cannot do that.
+pub(super) fn steer_cleartext(port: &mut Port<Started>, workers: u16) -> Option<CleartextSteerer> {
+    let steerer = CleartextSteerer::start(&mut Nic(port), workers).unwrap_or_else(|refusal| {
+        warn_of_refused_key(port, &refusal);
+        None
+    });
+    if workers > 1 {
+        let method = if steerer.is_some() { "RSS" } else { "software" };
+        log::info!(
+            method,
+            "packets from the inside network are steered to the workers by this method"
+        );
+    }
+    steerer
+}
+
+pub(super) fn warn_of_refused_key(port: &Port<Started>, refusal: &DpdkError) {
+    log::warn!(port = port.name(), %refusal, "the inside NIC refused the RSS key or table, so its packets \
+        may have to change workers, which reduces throughput");
+}
+
+pub(super) fn rss_limits(port: &Port<Started>) -> RssLimits {
+    let info = port.rss_info();
+    RssLimits {
+        key_bytes: info.key_bytes,
+        table_entries: info.table_entries,
+        hashes: EspKinds { plain: info.hashes_addresses, in_udp: info.hashes_udp_ports },
+        has_standard_key: info.has_standard_key,
+    }
+}
+
+pub(super) struct Nic<'a>(pub(super) &'a mut Port<Started>);
 
 impl SteeredNic for Nic<'_> {
     type Error = DpdkError;
 
     fn rss_limits(&self) -> RssLimits {
-        let info = self.0.rss_info();
-        RssLimits {
-            key_bytes: info.key_bytes,
-            table_entries: info.table_entries,
-            hashes: EspKinds { plain: info.hashes_addresses, in_udp: info.hashes_udp_ports },
-            has_standard_key: info.has_standard_key,
-        }
+        rss_limits(self.0)
     }
 
     fn set_rss_key(&mut self, key: &[u8]) -> Result<(), DpdkError> {
@@ -125,6 +151,14 @@ impl SteeredNic for Nic<'_> {
 
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool {
         self.0.steer_esp(queues, EspRule { ipv6, in_udp, udp_port })
+    }
+
+    fn match_destination(&mut self, network: Network, queue: u16) -> bool {
+        self.0.steer_network(network, queue)
+    }
+
+    fn unmatch_destination(&mut self, network: Network) {
+        self.0.unsteer_network(network);
     }
 }
 

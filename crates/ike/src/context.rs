@@ -63,7 +63,7 @@ impl SaContext<'_> {
 
     /// Returns the allocator for the inbound SPIs of Child SAs.
     pub(crate) const fn child_spis(&mut self) -> SpiAllocator<'_> {
-        SpiAllocator { settings: self.settings, random: self.random, sas: self.sas }
+        SpiAllocator::new(self.settings, self.random, self.sas)
     }
 }
 

@@ -66,7 +66,7 @@
 //!   continues with the right Message IDs and with IVs of its own.
 //! * After every input, call [`Ike::poll_ready`] until it returns `None`, and set a timer for
 //!   [`Ike::poll_timeout`].
-//! * After [`Ike::offload_jobs`], public-key operations for unauthenticated peers are handed out as
+//! * After [`Ike::offload_jobs`], public-key operations are handed out as
 //!   [`Job`]s, which the caller can run on any thread. Every table, queue and budget that peers can
 //!   fill is shared fairly among [`Source`]s.
 //! * A datagram that is malformed or fails authentication changes nothing but a counter.
@@ -99,7 +99,7 @@ mod tests;
 
 pub use addressing::local_end::LocalAddresses;
 pub use addressing::pool::{AddressPool, Vacancy};
-pub use addressing::rss::{EspKinds, EspSteering, RSS_KEY};
+pub use addressing::rss::{EspKinds, EspSteering};
 pub use codec::IkeSpi;
 pub use diagnostics::counters::{IkeCounters, Refusal};
 pub use diagnostics::refused::{NegotiationPhase, RefusedPeer, Remark};

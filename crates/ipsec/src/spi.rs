@@ -42,20 +42,53 @@ impl Spi {
     }
 
     /// Returns the index of the worker that has the outbound SA of this SPI's pair.
-    ///
-    /// It is the inbound worker's neighbour, so that one tunnel can fill two cores. That adds no
-    /// handoffs: a shared interface learns this worker, and a NIC spreads cleartext packets without
-    /// regard to their SA. See `replies_follow_sender` in `dpdk-wrap` for the exception. Pairs with
-    /// different inbound workers also have different outbound workers, as per-CPU SAs need.
     #[must_use]
-    pub const fn outbound_worker(self, mask: u32) -> u32 {
-        (self.get() ^ 1) & mask
+    pub const fn outbound_worker(self, layout: WorkerLayout) -> u32 {
+        let distance = self.get() >> WorkerLayout::DISTANCE_SHIFT & layout.distances;
+        (self.get() ^ 1 ^ distance) & layout.mask
     }
 
     /// Returns each worker that has an SA of this SPI's pair, starting with the inbound worker.
-    pub fn workers(self, mask: u32) -> impl Iterator<Item = u32> {
-        let (inbound, outbound) = (self.worker(mask), self.outbound_worker(mask));
+    pub fn workers(self, layout: WorkerLayout) -> impl Iterator<Item = u32> {
+        let (inbound, outbound) = (self.worker(layout.mask), self.outbound_worker(layout));
         std::iter::once(inbound).chain((outbound != inbound).then_some(outbound))
+    }
+}
+
+/// The rule by which a member finds the workers of an SA pair from its inbound SPI.
+///
+/// The outbound worker is the inbound worker's neighbour, so that one tunnel can fill two cores, and
+/// per-CPU SAs have different workers in both directions. A shared interface learns that worker. A NIC
+/// that steers cleartext cannot, so further bits of the SPI then move the outbound SA to its packets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WorkerLayout {
+    mask: u32,
+    /// The mask of the bits that move the outbound SA away from the neighbour.
+    distances: u32,
+}
+
+impl WorkerLayout {
+    /// The position of those bits, between the worker's and the shard's.
+    const DISTANCE_SHIFT: u32 = 16;
+
+    /// Creates the rule for a member whose inbound workers are selected by the SPI bits in `mask`.
+    #[must_use]
+    pub const fn new(mask: u32, steers_cleartext: bool) -> Self {
+        Self { mask, distances: if steers_cleartext { mask } else { 0 } }
+    }
+
+    /// Returns `spi` with its outbound SA on the worker that the low bits of `worker` select, or else
+    /// on the neighbour. Without steering, `spi` is unchanged.
+    #[must_use]
+    pub fn place(self, spi: u32, worker: Option<u32>) -> u32 {
+        let distance = worker.map_or(0, |worker| spi ^ 1 ^ worker) & self.distances;
+        spi & !(self.distances << Self::DISTANCE_SHIFT) | distance << Self::DISTANCE_SHIFT
+    }
+
+    /// Returns the mask of the bits that select a worker, if the inside NIC steers cleartext.
+    #[must_use]
+    pub fn steered_mask(self) -> Option<u32> {
+        (self.distances != 0).then_some(self.mask)
     }
 }
 
@@ -118,6 +151,20 @@ mod tests {
         let spi = Spi::new(0xABCD_0007).expect("not reserved");
         assert_eq!(spi.worker(0b11), 3);
         assert_eq!(spi.to_string(), "abcd0007");
+    }
+
+    #[test]
+    fn outbound_sa_leaves_the_neighbour_only_for_a_nic_that_steers_cleartext() {
+        let [plain, steered] = [false, true].map(|it| WorkerLayout::new(15, it));
+        let workers = |layout: WorkerLayout, wanted| {
+            let spi = Spi::new(layout.place(0xABCD_0007, wanted)).unwrap();
+            spi.workers(layout).collect::<Vec<_>>()
+        };
+
+        assert_eq!(workers(plain, Some(0x2c)), [7, 6]);
+        assert_eq!(workers(steered, None), [7, 6]);
+        assert_eq!(workers(steered, Some(0x2c)), [7, 12]);
+        assert_eq!(workers(steered, Some(7)), [7]);
     }
 
     /// With another identifier, an upgraded member would find no marks and accept replays.

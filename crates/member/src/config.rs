@@ -352,6 +352,12 @@ impl MemberConfig {
         self.workers().saturating_sub(1)
     }
 
+    /// Returns the rule that selects the workers of an SA pair.
+    pub(crate) fn worker_layout(&self) -> holdfast_ipsec::WorkerLayout {
+        let steers_cleartext = self.traffic.as_ref().is_some_and(|it| it.ike.steers_cleartext);
+        holdfast_ipsec::WorkerLayout::new(self.spi_mask(), steers_cleartext)
+    }
+
     /// Returns the sender address of this member's ARP probes.
     pub(crate) fn prober_address(&self, side: Side) -> Ipv4Addr {
         let own = self.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));

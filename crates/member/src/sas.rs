@@ -306,7 +306,7 @@ impl Sas {
         self.grants.answered(spi, Direction::Outbound);
         let reserve = || cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
         if ours && !self.grants.must_skip(now, spi, range.len(), reserve) {
-            let worker = spi.outbound_worker(cx.config.spi_mask());
+            let worker = spi.outbound_worker(cx.config.worker_layout());
             cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
         }
     }
@@ -334,7 +334,7 @@ impl Sas {
             let (start, esn) = (child.outbound_high, child.parameters.esn);
             let end = numbers::extend_outbound(start, u64::from(item.packets), esn);
             let range = SequenceRange::new(start, end);
-            let worker = item.spi.outbound_worker(cx.config.spi_mask());
+            let worker = item.spi.outbound_worker(cx.config.worker_layout());
             cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
         }
     }
@@ -424,7 +424,7 @@ impl Sas {
             networks.want_next_hop(now, hop);
         }
         if !cx.config.is_witness() {
-            for worker in spi.workers(cx.config.spi_mask()) {
+            for worker in spi.workers(cx.config.worker_layout()) {
                 cx.out.command(
                     worker,
                     WorkerCommand::Redirect { id: spi, local, remote, encapsulation },

@@ -1,15 +1,20 @@
-//! Steering: the settings that make a NIC deliver each ESP packet to the worker that has its SA.
+//! Steering: the settings that make a NIC deliver each packet to the worker that has its SA.
 //!
-//! The NIC gets a known RSS key and table, and IKE chooses SPIs that fit them (see [`RSS_KEY`]).
+//! The outside NIC gets a known RSS key and table, and IKE chooses SPIs that fit them (see [`STANDARD_KEY`]).
 //! Where the NIC can also match the low bits of the SPI, flow rules steer any SA. A driver may
 //! accept a rule that never matches, so SPIs are chosen for RSS in that case too: a rule that works
 //! leads to the same queue. The owner checks the result, and reports packets that reach the wrong
 //! worker. Nothing here is required: the workers hand such packets on.
 
+mod cleartext;
+
+pub use cleartext::{CleartextSteerer, CleartextSteering, Network, SITE_RULES_MAX};
+
 use holdfast_api::Problem;
-use holdfast_ike::{EspKinds, EspSteering, Ike, RSS_KEY};
+use holdfast_ike::{EspKinds, EspSteering, Ike};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
+use holdfast_packet::rss::STANDARD_KEY;
 use std::collections::BTreeMap;
 
 /// The RSS key size that is assumed for a NIC driver that reports none.
@@ -37,11 +42,11 @@ pub struct RssLimits {
     /// ports. A hash without the ports does not count: assigning SAs to workers by it would put all
     /// peers behind one NAT on one worker.
     pub hashes: EspKinds,
-    /// Whether the NIC's RSS key is always [`RSS_KEY`].
+    /// Whether the NIC's RSS key is always [`STANDARD_KEY`].
     pub has_standard_key: bool,
 }
 
-/// The calls of a NIC's driver that are needed to steer ESP packets to their workers' queues.
+/// The calls of a NIC's driver that are needed to steer packets to their workers' queues.
 pub trait SteeredNic {
     /// The error with which the NIC driver rejects an RSS setting.
     type Error;
@@ -64,6 +69,13 @@ pub trait SteeredNic {
     /// Adds flow rules that choose among `queues` by the low bits of the SPI, for one kind of ESP
     /// and, if it is given, one UDP destination port. Returns whether the driver accepted them.
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool;
+
+    /// Adds a flow rule that gives the packets for a network to a queue. Returns whether the driver
+    /// accepted it.
+    fn match_destination(&mut self, network: Network, queue: u16) -> bool;
+
+    /// Removes the flow rule for a network, if the NIC has it.
+    fn unmatch_destination(&mut self, network: Network);
 }
 
 /// Programs the outside NIC, which has been started with `queues` queues and receives ESP in UDP on
@@ -77,7 +89,7 @@ pub fn steer<N: SteeredNic>(
         return (EspSteering::default(), None);
     }
     // RSS comes first, because mlx5 restarts its traffic for a new table.
-    let (by_hash, refusal) = match set_rss(nic, queues) {
+    let (by_hash, refusal) = match set_rss(nic, queues, &STANDARD_KEY, |entry| entry % queues) {
         Ok(hashed) => (hashed, None),
         Err(refusal) => (EspKinds::default(), Some(refusal)),
     };
@@ -91,18 +103,23 @@ pub fn steer<N: SteeredNic>(
     (EspSteering { by_spi: EspKinds { plain, in_udp }, by_hash }, refusal)
 }
 
-/// Sets the NIC's RSS key and redirection table. Returns the kinds of ESP that then reach the queue
-/// `hash % queues`.
-fn set_rss<N: SteeredNic>(nic: &mut N, queues: u16) -> Result<EspKinds, N::Error> {
+/// Sets the NIC's RSS key, and the queue for each entry of its redirection table. Returns the kinds of
+/// packets to which they apply.
+fn set_rss<N: SteeredNic>(
+    nic: &mut N,
+    queues: u16,
+    key: &[u8],
+    queue_of: impl Fn(u16) -> u16,
+) -> Result<EspKinds, N::Error> {
     let RssLimits { key_bytes, table_entries, hashes, has_standard_key } = nic.rss_limits();
     if hashes == EspKinds::default() || table_entries < queues || table_entries % queues != 0 {
         return Ok(EspKinds::default());
     }
     if !has_standard_key {
         let len = if key_bytes == 0 { KEY_BYTES_USUAL } else { key_bytes.into() };
-        nic.set_rss_key(&RSS_KEY.into_iter().cycle().take(len).collect::<Vec<_>>())?;
+        nic.set_rss_key(&key.iter().copied().cycle().take(len).collect::<Vec<_>>())?;
     }
-    nic.set_rss_table(&(0..queues).cycle().take(table_entries.into()).collect::<Vec<_>>())?;
+    nic.set_rss_table(&(0..table_entries).map(queue_of).collect::<Vec<_>>())?;
     Ok(hashes)
 }
 

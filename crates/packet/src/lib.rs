@@ -76,6 +76,7 @@ pub mod port_translation;
 pub mod probe;
 pub mod rewrite;
 pub mod route;
+pub mod rss;
 pub mod tcp;
 #[cfg(feature = "testing")]
 pub mod testing;

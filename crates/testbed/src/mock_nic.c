@@ -431,6 +431,11 @@ struct rte_flow *rte_flow_create(uint16_t id, const struct rte_flow_attr *attrib
 	return REAL(rte_flow_create)(id, attributes, pattern, actions, error);
 }
 
+int rte_flow_destroy(uint16_t id, struct rte_flow *rule, struct rte_flow_error *error)
+{
+	return rule == (struct rte_flow *)&ports[id] ? 0 : REAL(rte_flow_destroy)(id, rule, error);
+}
+
 int rte_eth_dev_set_vlan_offload(uint16_t id, int offloads)
 {
 	ports[id].may_filter_vlans = offloads & RTE_ETH_VLAN_FILTER_OFFLOAD;

@@ -32,6 +32,7 @@ impl Port<Started> {
         let _ = unsafe { sys::holdfast_port_stop(device.id) };
 
         let Started { links, setup, .. } = &mut self.state;
+        setup.network_rules.clear();
         for link in links.iter_mut().filter(|link| link.membership == Membership::Joined) {
             let is_wanted = link.is_lost() || scope == ResetScope::All;
             // SAFETY: as above.

@@ -1,8 +1,14 @@
-//! Receive queue selection: receive side scaling (RSS) and flow rules for ESP.
+//! Receive queue selection: receive side scaling (RSS) and flow rules.
 
 use super::{Port, Started};
 use crate::error::{DpdkError, check};
 use holdfast_dpdk_sys as sys;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The address of the driver's handle for each network that has a flow rule. Stopping the port frees
+/// the handles.
+pub(super) type NetworkRules = BTreeMap<(IpAddr, u8), usize>;
 
 /// The RSS capabilities that a driver reports. Arrays have IPv4 first and IPv6 second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,5 +96,38 @@ impl Port<Started> {
         let (id, udp_port) = (self.state.running.id, rule.udp_port.unwrap_or(0));
         // SAFETY: a started port; the rules are the device's own and end with it.
         unsafe { sys::holdfast_port_steer_esp(id, queues, kind, udp_port) == 0 }
+    }
+
+    /// Installs a flow rule that gives the packets for a network to a queue, in place of any earlier
+    /// one. Returns whether the driver accepted the rule.
+    pub fn steer_network(&mut self, network: (IpAddr, u8), queue: u16) -> bool {
+        self.unsteer_network(network);
+
+        let (address, length) = network;
+        let bits = match address {
+            IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        let mask = !u128::MAX.unbounded_shr(length.into());
+        let [bits, mask] = [bits & mask, mask].map(u128::to_be_bytes);
+        let (id, is_v6) = (self.state.running.id, address.is_ipv6().into());
+        // SAFETY: a started port, and two arrays of 16 bytes, which are copied.
+        let rule = unsafe {
+            sys::holdfast_port_steer_network(id, is_v6, bits.as_ptr(), mask.as_ptr(), queue)
+        };
+
+        if !rule.is_null() {
+            self.state.setup.network_rules.insert(network, rule.expose_provenance());
+        }
+        !rule.is_null()
+    }
+
+    /// Removes the flow rule for a network, if there is one.
+    pub fn unsteer_network(&mut self, network: (IpAddr, u8)) {
+        let Some(rule) = self.state.setup.network_rules.remove(&network) else { return };
+        let rule = std::ptr::with_exposed_provenance_mut(rule);
+        // A rule that stays costs only hand-offs.
+        // SAFETY: a rule of this port, which has not been stopped since, and which is removed once.
+        let _ = unsafe { sys::holdfast_port_remove_rule(self.state.running.id, rule) };
     }
 }

@@ -13,7 +13,7 @@ use crate::support::report::{self, Row};
 use crate::support::setup::{self, Direction};
 use crate::{Options, implementations};
 use holdfast_datapath::{Controls, DropReason, Handoff, Worker, WorkerParts};
-use holdfast_packet::{BURST, Nanos, Side};
+use holdfast_packet::{BURST, Nanos, Side, ethernet, rss};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 const MANY: u32 = 16;
 const CPUS: usize = 2;
-const LOAD: Load = Load::usual(Size::Imix, 10_000);
+const LOAD: Load = Load { is_steered: true, ..Load::usual(Size::Imix, 10_000) };
 
 /// The packets of each half of a run. The first half refills the caches after another team's run.
 const PACKETS: usize = 20 * MANY as usize * BURST;
@@ -29,9 +29,9 @@ const PACKETS: usize = 20 * MANY as usize * BURST;
 /// The worker at which a packet arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Arrival {
-    /// The worker that holds its SA, as for ESP that the NIC steers.
+    /// The worker that a steered NIC chooses, by a flow rule for ESP and by RSS for cleartext.
     Steered,
-    /// Any worker, as for packets from the inside network.
+    /// Any worker, as with a NIC that cannot be steered.
     Spread,
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
     for (direction, runs) in [("encrypt", &encrypt), ("decrypt", &decrypt)] {
         let one = each(runs, |it| it.one);
         add(direction, "one worker", one.clone(), &one);
-        add(direction, "16 without hand-offs", each(runs, |it| it.steered), &one);
+        add(direction, "16 with a steered NIC", each(runs, |it| it.steered), &one);
         add(direction, "16 with hand-offs on one CPU", each(runs, |it| it.spread), &one);
         add(direction, "16 with hand-offs", each(runs, Costs::spread_on_own_cores), &one);
     }
@@ -102,7 +102,9 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
     let pairs = || encrypt.iter().zip(&decrypt);
     let one: Vec<f64> = pairs().map(|(out, back)| (out.one + back.one) / 2.0).collect();
     let many = pairs().map(|(out, back)| (out.spread_on_own_cores() + back.steered) / 2.0);
-    add("both", "16 with steered ESP", many.collect(), &one);
+    add("both", "16 with only ESP steered", many.collect(), &one);
+    let steered = pairs().map(|(out, back)| (out.steered + back.steered) / 2.0);
+    add("both", "16 with a steered NIC", steered.collect(), &one);
 
     rows.iter().for_each(|row| println!("{row}"));
     let cell = |row: &Row| format!("{}: {}", row.cycles(), row.cycles_ratio());
@@ -151,6 +153,13 @@ fn measure(direction: Direction, runs: usize, tsc: Tsc) -> Vec<Cycles> {
     (0..runs).map(|run| std::array::from_fn(|at| cycles(run, at) / PACKETS as f64)).collect()
 }
 
+/// Returns the queue on which an inside NIC with a member's key and table receives a UDP frame.
+fn rss_queue(frame: &[u8]) -> u32 {
+    let addresses_and_ports = &frame[ethernet::HEADER_LEN + 12..][..12];
+    let hash = rss::toeplitz(&rss::SteerBy::Address.key(MANY as u16), addresses_and_ports);
+    rss::cleartext_queue(hash, MANY as u16).into()
+}
+
 fn pin(cpu: usize) {
     let mut cpus = CpuSet::new();
     cpus.set(cpu);
@@ -185,10 +194,14 @@ impl<'a> Team<'a> {
         places: Vec<Handoff<PooledBuf>>,
         frames: &'a Frames,
     ) -> Self {
-        // SA `n` is on worker `n % workers`. Its packets arrive at worker `ports[n] % workers`.
+        // The packets of SA `n` arrive at worker `ports[n] % workers`.
         let mut ports: Vec<u32> = (0..LOAD.sas).collect();
-        if shape.arrival == Arrival::Spread {
-            shuffle(&mut ports);
+        match (shape.arrival, direction) {
+            (Arrival::Spread, _) => shuffle(&mut ports),
+            (Arrival::Steered, Direction::Encrypt) => {
+                ports.iter_mut().for_each(|it| *it = rss_queue(frames.get(*it as usize)));
+            }
+            (Arrival::Steered, Direction::Decrypt) => {}
         }
 
         let member = |handoff: Handoff<PooledBuf>| {
@@ -231,7 +244,11 @@ impl TeamWorker {
         let (mut worker, now) =
             (Worker::new(WorkerParts { handoff, ..parts }), Nanos::from_secs(1));
 
-        for sa in (0..load.sas).filter(|sa| sa % load.workers == number) {
+        let worker_of = |sa: u32| match direction {
+            Direction::Encrypt => load.outbound_worker(sa),
+            Direction::Decrypt => sa % load.workers,
+        };
+        for sa in (0..load.sas).filter(|sa| worker_of(*sa) == number) {
             controls.commands.push(direction.installation(&load, sa)).expect("the ring has room");
             worker.poll(now);
         }

@@ -126,7 +126,9 @@ fn execute_outputs(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log)
             log.bytes += batch.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         }
         Output::Worker { worker, command: WorkerCommand::Resume { sas, .. } } => {
-            for resumed in sas.iter().filter(|it| it.id.outbound_worker(SPI_MASK) == worker) {
+            for resumed in sas.iter().filter(|it| {
+                it.id.outbound_worker(holdfast_ipsec::WorkerLayout::new(SPI_MASK, false)) == worker
+            }) {
                 let out_granted = resumed.outbound.len();
                 let sa = Sa {
                     worker,

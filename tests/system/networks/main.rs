@@ -15,6 +15,7 @@ mod repairs;
 mod restart;
 mod routed;
 mod shared;
+mod steering;
 mod test_nic;
 
 use common::{TIMEOUT, TestPlan, TestSetup, assert_wire_invariants};

@@ -114,6 +114,9 @@ fn test_nic_passes_with_the_82599s_loss_counter_and_with_padding_for_broadcom() 
         "ok A ESP in UDP: RSS chooses",
         "ok A ESP over IPv6: RSS chooses",
         "ok A ESP in UDP over IPv6: RSS chooses",
+        "ok A cleartext for clients",
+        "ok A cleartext for NAT",
+        "advice A cleartext for sites: the NIC cannot",
         "ok A ring overflow",
         "ok B ring overflow",
         "ok B queues after a restart",
@@ -136,6 +139,7 @@ fn test_nic_tells_a_trusted_virtual_function_from_an_untrusted_one() -> Tried {
         "advice A time for MAC filter",
         "advice A time for statistics",
         "advice A ESP: the flow rules have no effect",
+        "advice A cleartext for sites: the flow rule has no effect",
         "advice A ring overflow",
         "fault B VLAN 100: frames of 42 to 1514 bytes from A are lost; allow the VLAN",
         "fault B virtual MAC: frames to a second address are lost",
@@ -161,6 +165,8 @@ fn test_nic_names_lost_sizes_lost_multicast_wrong_steering_and_a_refused_restart
         "fault B ESP in UDP:",
         "fault B ESP over IPv6:",
         "fault B ESP in UDP over IPv6:",
+        "fault B cleartext for clients",
+        "fault B cleartext for NAT",
         "fault B restart: rte_eth_dev_start failed",
     ]);
     Ok(())

@@ -23,7 +23,7 @@ const COUNTER_DELAY: Duration = Duration::from_secs(2);
 const TRUST: &str = "for a virtual function, set `trust on` and `spoofchk off` on its host";
 
 impl Wire<'_> {
-    fn flows(&self) -> u16 {
+    pub(super) fn flows(&self) -> u16 {
         FLOWS_PER_QUEUE * self.to.queues.len() as u16
     }
 

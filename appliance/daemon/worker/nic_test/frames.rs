@@ -4,7 +4,7 @@
 
 use holdfast_ike::EspSteering;
 use holdfast_packet::{MacAddr, ethernet, frame, ipv4, ipv6, udp};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 /// The length of the shortest frame that a gateway sends: an empty UDP datagram or echo message.
 pub(super) const SHORTEST: usize = 42;
@@ -61,6 +61,15 @@ pub(super) fn spi(flow: u16) -> u32 {
     0x1000_0000 + u32::from(flow)
 }
 
+/// The network of all destinations that [`cleartext_destination`] returns.
+pub(super) const CLEARTEXT_NETWORK: (IpAddr, u8) = (IpAddr::V4(Ipv4Addr::new(198, 19, 0, 0)), 16);
+
+/// Returns the destination of a flow from the inside network.
+pub(super) fn cleartext_destination(flow: u16) -> SocketAddrV4 {
+    let [high, low] = flow.wrapping_mul(37).to_be_bytes();
+    SocketAddrV4::new(Ipv4Addr::new(198, 19, high, low), 20_000 + 83 * (flow % 512))
+}
+
 /// A source of distinct frames.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
@@ -83,6 +92,13 @@ impl Frames {
             false => ip_packet(ends, ipv4::PROTOCOL_ESP, &esp),
         };
         framed(header, &packet)
+    }
+
+    /// Returns a datagram of a flow from the inside network.
+    pub(super) fn cleartext(&mut self, header: Header, flow: u16) -> Vec<u8> {
+        let [source, _] = EspKind::IN_UDP.ends(flow);
+        let packet = frame::datagram(source, cleartext_destination(flow).into(), &self.payload(60));
+        framed(header, &packet.unwrap_or_default())
     }
 
     fn payload(&mut self, len: usize) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! A port under test, whose control calls are timed.
 
-use super::super::steering::Nic;
+use super::super::steering::{Nic, rss_limits};
 use super::{report, wait_for};
 use crate::common::nic_test::Verdict;
 use holdfast_dpdk_wrap::{
@@ -8,7 +8,7 @@ use holdfast_dpdk_wrap::{
     Stopped,
 };
 use holdfast_ike::EspSteering;
-use holdfast_member::steering::{RssLimits, SteeredNic, steer};
+use holdfast_member::steering::{Network, RssLimits, SteeredNic, steer};
 use holdfast_packet::{MacAddr, Port as _, VlanId, udp};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -171,18 +171,27 @@ impl SteeredNic for TestedPort {
     type Error = DpdkError;
 
     fn rss_limits(&self) -> RssLimits {
-        Nic(&self.port).rss_limits()
+        rss_limits(&self.port)
     }
 
     fn set_rss_key(&mut self, key: &[u8]) -> Result<(), DpdkError> {
-        self.timings.of("RSS key", || Nic(&self.port).set_rss_key(key))
+        self.timings.of("RSS key", || Nic(&mut self.port).set_rss_key(key))
     }
 
     fn set_rss_table(&mut self, queues: &[u16]) -> Result<(), DpdkError> {
-        self.timings.of("RSS table", || Nic(&self.port).set_rss_table(queues))
+        self.timings.of("RSS table", || Nic(&mut self.port).set_rss_table(queues))
     }
 
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool {
-        self.timings.of("flow rules", || Nic(&self.port).match_spi(queues, ipv6, in_udp, udp_port))
+        self.timings
+            .of("flow rules", || Nic(&mut self.port).match_spi(queues, ipv6, in_udp, udp_port))
+    }
+
+    fn match_destination(&mut self, network: Network, queue: u16) -> bool {
+        self.timings.of("flow rules", || Nic(&mut self.port).match_destination(network, queue))
+    }
+
+    fn unmatch_destination(&mut self, network: Network) {
+        self.timings.of("flow rules", || Nic(&mut self.port).unmatch_destination(network));
     }
 }

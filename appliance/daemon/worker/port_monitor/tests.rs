@@ -33,6 +33,8 @@ impl PortControl for Mock {
         is_retry
     }
 
+    fn advance_steering(&mut self, _: Option<CleartextSteering>) {}
+
     fn reopen(&mut self, _: ResetScope) {}
 }
 

@@ -40,13 +40,6 @@ impl SaRef {
     /// A pseudo-SA for packets to one of the cluster members' own addresses ([`MemberAddresses`]).
     /// No SA protects such packets, whatever other security policies match.
     pub const MEMBER: Self = Self { worker: u32::MAX, slot: SaSlot::NONE };
-
-    /// Returns the worker that has the slot's inbound SAs; see
-    /// [`Spi::outbound_worker`](holdfast_ipsec::Spi::outbound_worker).
-    #[must_use]
-    pub const fn inbound_worker(self, mask: u32) -> u32 {
-        (self.worker ^ 1) & mask
-    }
 }
 
 /// A target (backend) of the load balancer.

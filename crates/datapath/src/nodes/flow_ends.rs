@@ -1,7 +1,7 @@
 //! Node: records the FINs and resets of targets in the flow table, and their answers to SYNs.
 //!
-//! A flow is in the table of the worker that decrypts its packets, but replies are encrypted by its
-//! neighbour. Other workers therefore get a copy of the segment if they may have the flow: when this
+//! A flow is in the table of the worker that decrypts its packets, but replies are encrypted by
+//! another. Other workers therefore get a copy of the segment if they may have the flow: when this
 //! worker does not know and decrypt it, or when the peer has an SA on each worker (RFC 9611).
 //!
 //! Sequence numbers are not checked, so a connection that ignores a reset counts as closed until

@@ -2,7 +2,7 @@
 //! (RSS).
 //!
 //! Most NICs cannot choose a queue by the SPI, but the SPI can be chosen to fit the NIC. Every
-//! member programs its NIC with the key [`RSS_KEY`] and a redirection table that maps a hash to the
+//! member programs its NIC with the key [`STANDARD_KEY`] and a redirection table that maps a hash to the
 //! queue `hash % queues`. The low bits of an inbound SPI select its worker in the same way. If they
 //! equal the low bits of the outer headers' hash, packets need no hand-off between workers.
 //!
@@ -12,22 +12,13 @@
 //! flows of the peer. The hash places them again, so those on a draining target move.
 
 use holdfast_ipsec::{Encapsulation, Spi};
+use holdfast_packet::rss::{STANDARD_KEY, toeplitz};
 use std::net::IpAddr;
 
 use crate::Ike;
 use crate::addressing::nat::{Nat, address_bytes};
 use crate::context::Settings;
 use crate::sa::{ChildPhase, IkeSa, Path};
-
-/// The RSS key of all cluster members. The first 40 bytes are the key of Microsoft's RSS
-/// specification, which vmxnet3 cannot change. The rest only fills longer key registers: no hashed
-/// header is long enough to reach it.
-pub const RSS_KEY: [u8; 52] = [
-    0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2, 0x41, 0x67, 0x25, 0x3d, 0x43, 0xa3, 0x8f, 0xb0,
-    0xd0, 0xca, 0x2b, 0xcb, 0xae, 0x7b, 0x30, 0xb4, 0x77, 0xcb, 0x2d, 0xa3, 0x80, 0x30, 0xf2, 0x0c,
-    0x6a, 0x42, 0xb7, 0x3b, 0xbe, 0xac, 0x01, 0xfa, 0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2,
-    0x41, 0x67, 0x25, 0x3d,
-];
 
 /// A set of ESP packet types, by encapsulation and IP version. Arrays have IPv4 first and IPv6
 /// second.
@@ -53,7 +44,7 @@ impl EspKinds {
 pub struct EspSteering {
     /// The kinds that flow rules steer by their SPI.
     pub by_spi: EspKinds,
-    /// The kinds that are steered by their RSS hash under [`RSS_KEY`]. Child SAs of these kinds are
+    /// The kinds that are steered by their RSS hash under [`STANDARD_KEY`]. Child SAs of these kinds are
     /// placed on the worker that the hash selects, and all others are spread evenly.
     pub by_hash: EspKinds,
 }
@@ -65,20 +56,8 @@ impl EspSteering {
     pub fn hash(addresses: [IpAddr; 2], ports: Option<[u16; 2]>) -> u32 {
         let mut input = addresses.map(address_bytes).concat();
         input.extend(ports.into_iter().flatten().flat_map(u16::to_be_bytes));
-        toeplitz(&input)
+        toeplitz(&STANDARD_KEY, &input)
     }
-}
-
-/// Returns the Toeplitz hash of `input` under [`RSS_KEY`].
-fn toeplitz(input: &[u8]) -> u32 {
-    let mut hash = 0;
-    for (byte, key) in input.iter().zip(RSS_KEY.windows(5)) {
-        let window = key.iter().fold(0, |window, byte| window << 8 | u64::from(*byte));
-        for bit in (0..8).filter(|bit| byte & (0x80 >> bit) != 0) {
-            hash ^= (window >> (8 - bit)) as u32;
-        }
-    }
-    hash
 }
 
 impl Settings {

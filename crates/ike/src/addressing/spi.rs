@@ -2,7 +2,8 @@
 //! choice of an SPI places the SA.
 
 use holdfast_crypto::Random;
-use holdfast_ipsec::{Selectors, Spi, shard};
+use holdfast_ipsec::{Selectors, Spi, WorkerLayout, shard};
+use holdfast_packet::Destination;
 use rand_core::Rng;
 
 use crate::context::Settings;
@@ -15,14 +16,34 @@ use crate::sa::{IkeSa, SaTable};
 /// so that SAs stay on the right worker after a failover to a cluster member with more workers.
 const HASH_BITS: u32 = 31;
 
+/// The number of SPIs that may be taken before the outbound SA is placed on any worker. With shards,
+/// fewer SPIs select one pair of workers than there can be SAs.
+const PLACED_DRAWS_MAX: u32 = 64;
+
 /// An allocator of inbound SPIs that no Child SA uses or has reserved.
 pub(crate) struct SpiAllocator<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) random: &'a mut Random,
-    pub(crate) sas: &'a SaTable,
+    settings: &'a Settings,
+    random: &'a mut Random,
+    sas: &'a SaTable,
+    /// The worker for the outbound SA, if it is not the inbound worker's neighbour.
+    outbound: Option<u32>,
 }
 
-impl SpiAllocator<'_> {
+impl<'a> SpiAllocator<'a> {
+    pub(crate) const fn new(
+        settings: &'a Settings,
+        random: &'a mut Random,
+        sas: &'a SaTable,
+    ) -> Self {
+        Self { settings, random, sas, outbound: None }
+    }
+
+    /// Places the outbound SA on the worker that receives the packets for the peer's pool address.
+    fn follow_lease(&mut self, sa: &IkeSa, connection: Option<&Connection>) {
+        let leased = sa.lease.iter().find_map(|it| Destination::Host(*it).queue_bits());
+        self.outbound = leased.filter(|_| connection.is_none_or(|it| !it.per_worker));
+    }
+
     /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
     /// worker.
     pub(crate) fn for_agreed(
@@ -35,6 +56,7 @@ impl SpiAllocator<'_> {
         if let Some(old) = agreed.replaces {
             return self.replacing(sa, old);
         }
+        self.follow_lease(sa, Some(connection));
         if !connection.per_worker
             && let Some(spi) = self.for_tunnel_group(connection)
         {
@@ -58,7 +80,9 @@ impl SpiAllocator<'_> {
     pub(crate) fn replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
         let settings = self.settings;
         let stays = |hash: u32| (hash ^ old.get()) & settings.worker_mask() == 0;
-        let movable = settings.connection_of(sa).filter(|_| !settings.are_children_pinned);
+        let connection = settings.connection_of(sa);
+        self.follow_lease(sa, connection.as_ref());
+        let movable = connection.filter(|_| !settings.are_children_pinned);
         // The connection may have joined its group of tunnels since `old` was placed.
         let single = movable.as_ref().filter(|it| !it.per_worker);
         if let Some(spi) = single.and_then(|it| self.for_tunnel_group(it)) {
@@ -140,8 +164,16 @@ impl SpiAllocator<'_> {
 
     /// Allocates an inbound SPI that equals `bits` in the positions set in `mask`.
     fn with_bits(&mut self, mask: u32, bits: u32) -> Spi {
+        let layout =
+            WorkerLayout::new(self.settings.worker_mask(), self.settings.config.steers_cleartext);
+        let mut draws = 0u32;
         loop {
-            let drawn = self.random.next_u32() & !mask | bits & mask;
+            let mut drawn = self.random.next_u32() & !mask | bits & mask;
+            draws = draws.saturating_add(1);
+            if draws <= PLACED_DRAWS_MAX {
+                drawn = layout.place(drawn, self.outbound);
+            }
+
             let own = self.settings.config.shard_in_spis();
             if let Ok(spi) = Spi::new(own.map_or(drawn, |own| shard::esp_spi(own, drawn)))
                 && spi.worker(self.settings.worker_mask()) < self.settings.config.workers.max(1)

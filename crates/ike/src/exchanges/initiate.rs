@@ -262,7 +262,7 @@ impl Initiation {
         };
         let esp_path = after_nat_detection(self.path, nat, cx.settings.config.nat_traversal_port);
         let hash = cx.settings.rss_hash(esp_path, nat);
-        let mut spis = SpiAllocator { settings: cx.settings, random: cx.random, sas };
+        let mut spis = SpiAllocator::new(cx.settings, cx.random, sas);
         let inbound = match (spis.for_tunnel_group(&connection), hash) {
             (Some(spi), _) => spi,
             (None, Some(hash)) => spis.for_rss_hash(hash),

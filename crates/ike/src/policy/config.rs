@@ -227,6 +227,8 @@ pub struct IkeConfig<C = Connection> {
     pub shard: Option<u8>,
     /// The way in which the outside NIC chooses a worker for each kind of ESP.
     pub steering: crate::EspSteering,
+    /// Whether the inside NIC can choose a worker by a packet's destination.
+    pub steers_cleartext: bool,
     /// The retransmission schedule for unanswered IKE requests.
     pub retransmit: RetransmitSchedule,
 }
@@ -252,6 +254,7 @@ impl<C> IkeConfig<C> {
             workers: self.workers,
             shard: self.shard,
             steering: self.steering,
+            steers_cleartext: self.steers_cleartext,
             retransmit: self.retransmit,
         }
     }
@@ -287,6 +290,7 @@ impl IkeConfig {
             workers: 1,
             shard: None,
             steering: crate::EspSteering::default(),
+            steers_cleartext: false,
             retransmit: RetransmitSchedule::default(),
         }
     }

@@ -52,6 +52,25 @@ fn connected(pool: AddressPool, device: ClientConfig, seed: u64) -> Pair {
     pair
 }
 
+#[test]
+fn outbound_sa_follows_the_pool_address_if_the_inside_nic_steers_by_it() {
+    let layout = holdfast_ipsec::WorkerLayout::new(15, true);
+    for seed in 0..8 {
+        let config = IkeConfig { workers: 16, steers_cleartext: true, ..leasing(pool()) };
+        let mut pair = Pair::new(config, device(PHONE), seed);
+        assert!(pair.connect());
+        let [(_, address)] = leases(&pair)[..] else { panic!("one lease") };
+        let queue = holdfast_packet::Destination::Host(address).queue_bits().unwrap() % 16;
+
+        let first = the_child(&pair);
+        pair.gateway.rekey_child(pair.now, first).unwrap();
+        pair.run_ms(1_000);
+
+        assert_ne!(the_child(&pair), first);
+        assert_eq!([first, the_child(&pair)].map(|it| it.outbound_worker(layout)), [queue; 2]);
+    }
+}
+
 /// Replaces the test's IKE client with a new device. The previous client goes silent.
 fn come_with(pair: &mut Pair, device: ClientConfig) {
     pair.translate(device.address);

@@ -8,10 +8,12 @@
 //! * A user's further peers get their first blocks until the user has twice as many as are free.
 //! * The last eighth of an address is kept for users without ports.
 
+use super::table::block;
 use holdfast_cluster::limits::NAT_BLOCKS_MAX;
 use holdfast_cluster::{BlockSet, NatPorts};
+use holdfast_packet::Destination;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// One in this many blocks of an address is kept for users without ports.
 pub(super) const RESERVE_ONE_IN: u32 = 8;
@@ -33,6 +35,22 @@ pub(super) struct Wish {
     pub(super) usable: BlockSet,
     /// The number of further blocks, or `None` for the peer's first block.
     pub(super) more: Option<u32>,
+    /// The worker to which the inside NIC should deliver the replies, if it can.
+    pub(super) worker: Option<SteeredWorker>,
+}
+
+/// The worker that has a peer's outbound SA, on a member whose inside NIC steers by NAT block.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SteeredWorker {
+    pub(super) index: u32,
+    pub(super) mask: u32,
+}
+
+impl SteeredWorker {
+    fn receives(self, address: Ipv4Addr, number: u32) -> bool {
+        let port = SocketAddrV4::new(address, block(address, number).first_port);
+        Destination::NatPort(port).queue_bits().is_some_and(|bits| bits & self.mask == self.index)
+    }
 }
 
 /// The committed ports together with those that were chosen for the next log entry.
@@ -56,7 +74,7 @@ impl<'a> Allocator<'a> {
 
     /// Chooses as many of the wanted blocks as the limits allow, and returns their numbers.
     pub(super) fn take(&mut self, wish: Wish) -> Result<Vec<u32>, Lack> {
-        let Wish { user, address, usable, more } = wish;
+        let Wish { user, address, usable, more, worker } = wish;
         let blocks = self.free(address, usable);
         let room = NAT_BLOCKS_MAX.saturating_sub(self.committed.blocks() + self.blocks);
         let free = blocks.count().min(room);
@@ -71,12 +89,21 @@ impl<'a> Allocator<'a> {
         if count == 0 {
             return Err(if spare == 0 { Lack::Address } else { Lack::Share });
         }
-        // Single blocks stay at one end, so that they do not split the ranges of growing peers.
-        let mut numbers: Vec<u32> = match more {
-            None => blocks.numbers().take(1).collect(),
-            Some(_) => blocks.numbers().rev().take(count as usize).collect(),
-        };
-        numbers.reverse();
+
+        // Single blocks stay at one end, so that they do not split the ranges of growing peers. The
+        // blocks of one worker are not adjacent, so they count as single.
+        let fitting = worker.into_iter().flat_map(|worker| {
+            blocks.numbers().filter(move |number| worker.receives(address, *number))
+        });
+        let mut numbers: Vec<u32> = fitting.take(count as usize).collect();
+        if numbers.len() < count as usize {
+            numbers = match more {
+                None => blocks.numbers().take(1).collect(),
+                Some(_) => blocks.numbers().rev().take(count as usize).collect(),
+            };
+            numbers.reverse();
+        }
+
         (*held, self.blocks) = (*held + count, self.blocks + count);
         let chosen = self.chosen.entry(address).or_default();
         numbers.iter().for_each(|number| chosen.set(*number, true));
@@ -94,7 +121,8 @@ mod tests {
         let usable = blocks_within(&(61_000..=65_535), &[]);
         let mut blocks = 0;
         loop {
-            match allocator.take(Wish { user, address: Ipv4Addr::LOCALHOST, usable, more }) {
+            let address = Ipv4Addr::LOCALHOST;
+            match allocator.take(Wish { user, address, usable, more, worker: None }) {
                 Ok(numbers) => blocks += numbers.len(),
                 Err(lack) => return (blocks, lack),
             }
@@ -113,6 +141,17 @@ mod tests {
             assert_eq!(take_all(allocator, user, None), (1, Lack::Address));
         }
         assert_eq!(take_all(allocator, 12, None), (0, Lack::Address));
+    }
+
+    #[test]
+    fn peer_gets_the_blocks_of_its_worker_while_there_are_any() {
+        let committed = NatPorts::default();
+        let mut allocator = Allocator::new(&committed);
+        let (address, usable) = (Ipv4Addr::new(192, 0, 2, 3), blocks_within(&(1_024..=2_047), &[]));
+        let worker = Some(SteeredWorker { index: 2, mask: 7 });
+
+        let first = |user| allocator.take(Wish { user, address, usable, more: None, worker });
+        assert_eq!([1, 2, 3].map(first), [Ok(vec![19]), Ok(vec![27]), Ok(vec![16])]);
     }
 
     #[test]

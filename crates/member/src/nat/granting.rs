@@ -36,6 +36,10 @@ const BLOCKS_PER_ENTRY: u32 = 128;
 /// The maximum number of blocks by which a peer grows at once.
 const GROWTH_BLOCKS_MAX: u32 = 32;
 
+/// The number of a peer's blocks that are chosen for its worker. Each is a range of its own, so a
+/// larger peer gets adjacent blocks, whose replies may change workers.
+const STEERED_BLOCKS_MAX: u32 = 16;
+
 /// The number of free blocks, half of an address, from which a growing peer's ports double. With
 /// fewer, the spare ports of early peers would be missing for later ones.
 const PLENTY_BLOCKS: u32 = 512;
@@ -374,7 +378,9 @@ fn grow(
         let more =
             if is_scarce { count.div_ceil(4) } else { count }.min(GROWTH_BLOCKS_MAX).min(room);
         let more = (usage.ports > 0).then_some(more);
-        match allocator.take(Wish { user, address, usable, more }) {
+        let is_small = count + more.unwrap_or(1) <= STEERED_BLOCKS_MAX;
+        let worker = keeper.steered_worker(holder).filter(|_| is_small);
+        match allocator.take(Wish { user, address, usable, more, worker }) {
             Ok(numbers) => blocks.extend(numbers.into_iter().map(|first_block| PortRange {
                 address: address.to_bits(),
                 first_block,

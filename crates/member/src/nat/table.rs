@@ -1,5 +1,6 @@
 //! Keeps the workers' NAT table in line with the configuration and the replicated state.
 
+use super::allocation::SteeredWorker;
 use super::sites::has_several_hosts;
 use crate::Connection;
 use crate::config::{Delivery, MemberConfig, NatConfig};
@@ -13,7 +14,7 @@ use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
 use holdfast_datapath::{NatBlock, NatPeer, NatTable, NatUsage, SkippedPorts};
-use holdfast_ipsec::{SaSlot, Spi};
+use holdfast_ipsec::{SaSlot, Spi, WorkerLayout};
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -92,6 +93,7 @@ pub(crate) struct NatKeeper {
     table: NatTable,
     options: Options,
     is_witness: bool,
+    layout: WorkerLayout,
     /// The blocks of the machine's own address whose ports the machine uses up.
     skipped_blocks: BlockSet,
     peers: BTreeMap<Spi, (SaSlot, NatPeer)>,
@@ -119,7 +121,8 @@ impl NatKeeper {
         let options = Options::of(config).unwrap_or_default();
         let mut table = NatTable::default();
         table.set_seed(config.flow_seed);
-        Self { table, options, is_witness: config.is_witness(), ..Self::default() }
+        let (is_witness, layout) = (config.is_witness(), config.worker_layout());
+        Self { table, options, is_witness, layout, ..Self::default() }
     }
 
     /// Starts to apply a new configuration to all Child SAs.
@@ -333,6 +336,13 @@ impl NatKeeper {
         self.tunnels.get(&holder).into_iter().flatten().filter_map(move |spi| {
             Some((&self.peers.get(spi)?.1, self.connection(state.child(*spi)?, state)))
         })
+    }
+
+    /// Returns the worker that encrypts a holder's replies, if the inside NIC can deliver them there.
+    pub(super) fn steered_worker(&self, holder: u64) -> Option<SteeredWorker> {
+        let mask = self.layout.steered_mask()?;
+        let newest = self.tunnels.get(&holder)?.last()?;
+        Some(SteeredWorker { index: newest.outbound_worker(self.layout), mask })
     }
 
     /// Returns the occupancy of a holder's blocks on an address. The ports that a site keeps from its

@@ -7,6 +7,7 @@ mod lingering;
 mod on_link;
 mod policies;
 mod slots;
+mod steering;
 
 pub(crate) use connections::ConnectionTables;
 pub(crate) use slots::{Sender, Slots};
@@ -145,7 +146,7 @@ impl TablesKeeper {
             routing,
             unresponsive: Unresponsive::default(),
             census: Census::default(),
-            slots: Slots::new(config.spi_mask()),
+            slots: Slots::new(config.worker_layout()),
             is_witness: config.is_witness(),
             newest: 0,
             held_back: Vec::new(),

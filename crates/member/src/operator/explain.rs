@@ -9,6 +9,7 @@ use crate::context::{Context, Outputs};
 use crate::limits;
 use crate::member::Member;
 use crate::networks::access::connection_of;
+use crate::networks::tables::Slots;
 use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::operator::sa_list::child_sa;
@@ -152,10 +153,11 @@ pub(super) struct PendingExplanation {
 impl PendingExplanation {
     /// Returns the worker that decrypts the flow and the prediction for both directions, once the
     /// necessary answers have arrived. That worker is the one that knows the flow, or else the first.
-    fn conclusion(&self, mask: u32) -> Option<(u32, Explanation)> {
+    fn conclusion(&self, slots: &Slots, mask: u32) -> Option<(u32, Explanation)> {
         // A worker still has the flows of an SA that has moved away at a rekey.
         let knowing = self.answers.iter().find(|(worker, answer)| {
-            answer.known.is_some() && answer.sa.is_none_or(|sa| sa.inbound_worker(mask) == **worker)
+            let sender = answer.sa.and_then(|sa| slots.sender(sa.slot));
+            answer.known.is_some() && sender.is_none_or(|spi| spi.worker(mask) == **worker)
         });
         let first = self.workers.first().filter(|_| self.answers.len() == self.workers.len());
         let (worker, answer) = knowing.or_else(|| self.answers.get_key_value(first?))?;
@@ -201,8 +203,9 @@ impl Operations {
         };
         let sa = tables.policy(&flow.reversed());
         let pairs = sa.map(|sa| tables.pairs_like(cx.replica.state(), sa)).unwrap_or_default();
-        let (mask, mut seen) = (cx.config.spi_mask(), BTreeSet::new());
-        let workers = pairs.iter().flat_map(|spi| spi.workers(mask)).filter(|it| seen.insert(*it));
+        let (layout, mut seen) = (cx.config.worker_layout(), BTreeSet::new());
+        let workers =
+            pairs.iter().flat_map(|spi| spi.workers(layout)).filter(|it| seen.insert(*it));
         let workers = if pairs.is_empty() { vec![0] } else { workers.collect() };
         for worker in &workers {
             cx.out.command(*worker, WorkerCommand::explain(operator, flow));
@@ -267,7 +270,9 @@ impl Member {
         let Some(at) = asked.iter().position(|asked| asked.operator == question) else { return };
         let Some(asking) = asked.get_mut(at) else { return };
         asking.answers.insert(worker, explanation);
-        let Some((worker, explanation)) = asking.conclusion(self.cx.config.spi_mask()) else {
+        let Some((worker, explanation)) =
+            asking.conclusion(&self.tables.slots, self.cx.config.spi_mask())
+        else {
             return;
         };
         let PendingExplanation { operator, flow, ports_known, length, .. } = asked.swap_remove(at);

@@ -137,7 +137,7 @@ impl Operations {
         let serves = cx.is_owner() && self.counting.len() < limits::OPERATOR_PENDING_MAX;
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in page.children().into_iter().filter(|_| serves) {
-            for worker in spi.workers(cx.config.spi_mask()) {
+            for worker in spi.workers(cx.config.worker_layout()) {
                 by_worker.entry(worker).or_default().push(SaInfo::of(spi));
             }
         }
@@ -180,7 +180,8 @@ impl Operations {
             };
 
             asked.counted.insert((info.id, worker), *info);
-            let workers = [info.id.worker(mask), info.id.outbound_worker(mask)];
+            let workers =
+                [info.id.worker(mask), info.id.outbound_worker(cx.config.worker_layout())];
             let halves = workers.map(|worker| asked.counted.get(&(info.id, worker)));
             let [Some(inbound), Some(outbound)] = halves else { continue };
             let found = children.binary_search_by_key(&info.id.get(), |child| child.inbound_spi);

@@ -58,7 +58,7 @@ impl Routing {
         };
         let senders = self.tunnels.get(&id).into_iter().flat_map(|it| it.senders.keys().rev());
         let Some(id) = senders.map(|(_, spi)| *spi).find(covers) else { return false };
-        let worker = id.outbound_worker(cx.config.spi_mask());
+        let worker = id.outbound_worker(cx.config.worker_layout());
         cx.out.command(worker, WorkerCommand::Encrypt { id, packet: packet.into() });
         true
     }

@@ -103,7 +103,7 @@ impl Accounts {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         if event.change != SessionChange::Started {
             for spi in &event.children {
-                for worker in spi.workers(cx.config.spi_mask()) {
+                for worker in spi.workers(cx.config.worker_layout()) {
                     by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
                 }
             }

@@ -186,7 +186,7 @@ impl Installed {
         let mask = cx.config.spi_mask();
         cx.out.command(spi.worker(mask), WorkerCommand::InstallInbound(inbound));
         cx.out.command(
-            spi.outbound_worker(mask),
+            spi.outbound_worker(cx.config.worker_layout()),
             WorkerCommand::InstallOutbound { id: spi, sa: outbound },
         );
         if let Some(allowance) = allowance {
@@ -202,7 +202,7 @@ impl Installed {
     pub(crate) fn activate(&self, cx: &mut Context, tables: &TablesKeeper, spi: Spi) {
         let is_current =
             self.pairs.get(&spi).is_some_and(|it| tables.slots.of(spi) == Some(it.slot));
-        for worker in spi.workers(cx.config.spi_mask()).filter(|_| is_current) {
+        for worker in spi.workers(cx.config.worker_layout()).filter(|_| is_current) {
             cx.out.command(worker, WorkerCommand::Activate(spi));
         }
     }
@@ -216,7 +216,7 @@ impl Installed {
             .get_mut(&spi)
             .is_some_and(|pair| std::mem::replace(&mut pair.limits, limits) != limits)
         {
-            for worker in spi.workers(cx.config.spi_mask()) {
+            for worker in spi.workers(cx.config.worker_layout()) {
                 let limiters = [limits.unwrap_or_default(); 2].map(Limits::limiter);
                 cx.out.command(worker, WorkerCommand::Limit { id: spi, limiters });
             }
@@ -239,7 +239,10 @@ impl Installed {
             return;
         }
         let mask = cx.config.spi_mask();
-        cx.out.command(spi.outbound_worker(mask), WorkerCommand::RemoveOutbound(spi));
+        cx.out.command(
+            spi.outbound_worker(cx.config.worker_layout()),
+            WorkerCommand::RemoveOutbound(spi),
+        );
         if !keeps_inbound {
             self.leaving.remove(&spi);
             cx.out.command(spi.worker(mask), WorkerCommand::RemoveInbound(spi));

@@ -169,7 +169,7 @@ impl SessionCounter {
         let mut by_worker: BTreeMap<u32, Vec<(SaInfo, u64)>> = BTreeMap::new();
         for spi in children {
             if let Some(id) = session_of(cx, spi).or_else(|| self.closing.get(&spi).copied()) {
-                for worker in spi.workers(cx.config.spi_mask()) {
+                for worker in spi.workers(cx.config.worker_layout()) {
                     by_worker.entry(worker).or_default().push((SaInfo::of(spi), id));
                 }
             }

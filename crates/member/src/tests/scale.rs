@@ -39,7 +39,7 @@ fn standby_installs_every_sa_once_in_batches_and_without_sequence_numbers() {
                     assert_eq!((worker, sa.volume_limit()), (sa.spi().worker(1), 0))
                 }
                 WorkerCommand::InstallOutbound { id, sa } => {
-                    assert_eq!((worker, sa.remaining()), (id.outbound_worker(1), 0));
+                    assert_eq!((worker, sa.remaining()), (id.worker(1) ^ 1, 0));
                     installed.push(id.get());
                 }
                 _ => {}

@@ -1,9 +1,15 @@
 //! An in-memory NIC that selects receive queues like a real NIC, within the limits of a DPDK
 //! driver.
 
-use holdfast_ike::{EspSteering, RSS_KEY};
-use holdfast_member::steering::{RssLimits, SteeredNic, steer};
+use holdfast_datapath::Prefix;
+use holdfast_ike::EspSteering;
+use holdfast_member::steering::{
+    CleartextSteerer, CleartextSteering, Network, RssLimits, SteeredNic, steer,
+};
+use holdfast_packet::rss::STANDARD_KEY;
 use holdfast_packet::{ethernet, ipv4, ipv6};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 const PROTOCOL_UDP: u8 = 17;
 const PROTOCOL_ESP: u8 = 50;
@@ -48,7 +54,7 @@ pub struct Driver {
     pub spi_rules: SpiRules,
 }
 
-/// The simulated outside NIC of a member.
+/// A simulated NIC of a member.
 #[derive(Debug, Clone)]
 pub struct Nic {
     pub(crate) driver: Driver,
@@ -57,20 +63,26 @@ pub struct Nic {
     table: Vec<u16>,
     /// The kinds of ESP for which the simulated NIC has SPI flow rules, as (is IPv6, is in UDP).
     rules: Vec<(bool, bool)>,
+    networks: BTreeMap<Network, u16>,
 }
 
 impl Nic {
-    /// Starts a simulated NIC and programs RSS and flow rules as the daemon does. Also returns what
-    /// its driver has promised.
-    pub fn start(driver: Driver, workers: u32) -> (Self, EspSteering) {
+    fn new(driver: Driver, workers: u32) -> Self {
         let queues = u16::try_from(workers.max(1)).unwrap_or(1);
         // The initial key and table differ from ours, so that a test notices if either is not set.
-        let mut key = RSS_KEY.to_vec();
+        let mut key = STANDARD_KEY.to_vec();
         if !driver.rss.has_standard_key {
             key.reverse();
         }
         let table = (0..queues).rev().cycle().take(driver.rss.table_entries.into()).collect();
-        let mut nic = Self { driver, queues, key, table, rules: Vec::new() };
+        Self { driver, queues, key, table, rules: Vec::new(), networks: BTreeMap::new() }
+    }
+
+    /// Starts a simulated outside NIC and programs RSS and flow rules as the daemon does. Also
+    /// returns what its driver has promised.
+    pub fn start(driver: Driver, workers: u32) -> (Self, EspSteering) {
+        let mut nic = Self::new(driver, workers);
+        let queues = nic.queues;
         let (steering, _) = steer(&mut nic, queues, ESP_UDP_PORT);
         (nic, steering)
     }
@@ -94,14 +106,25 @@ impl Nic {
             }
             _ => return None,
         };
+        let destination = match is_v6 {
+            true => IpAddr::from(*addresses.last_chunk::<16>()?),
+            false => IpAddr::from(*addresses.last_chunk::<4>()?),
+        };
+        let matches =
+            |&(address, length): &Network| Prefix { address, length }.contains(destination);
+        if let Some((_, queue)) = self.networks.iter().find(|(network, _)| matches(network)) {
+            return Some(*queue);
+        }
+
         let is_udp = protocol == PROTOCOL_UDP;
+        let has_ports = is_udp || protocol == ipv4::PROTOCOL_TCP;
         let in_udp = is_udp && payload.get(2..4)? == ESP_UDP_PORT.to_be_bytes();
         if (in_udp || protocol == PROTOCOL_ESP) && self.rules.contains(&(is_v6, in_udp)) {
             let last_of_spi = payload.get(if in_udp { 11 } else { 3 })?;
             return Some(u16::from(*last_of_spi) % self.queues);
         }
         let hashes = |kinds: [bool; 2]| kinds.get(usize::from(is_v6)) == Some(&true);
-        let input = if is_udp && hashes(self.driver.rss.hashes.in_udp) {
+        let input = if has_ports && hashes(self.driver.rss.hashes.in_udp) {
             [addresses, payload.get(..4)?].concat()
         } else {
             hashes(self.driver.rss.hashes.plain).then(|| addresses.to_vec())?
@@ -149,6 +172,45 @@ impl SteeredNic for Nic {
             };
         self.rules.extend(is_accepted.then_some((ipv6, in_udp)));
         is_accepted
+    }
+
+    fn match_destination(&mut self, network: Network, queue: u16) -> bool {
+        if !matches!(self.driver.spi_rules, SpiRules::Refused | SpiRules::Ineffective) {
+            assert_eq!(self.networks.insert(network, queue), None, "two rules for one network");
+        }
+        self.driver.spi_rules != SpiRules::Refused
+    }
+
+    fn unmatch_destination(&mut self, network: Network) {
+        self.networks.remove(&network);
+    }
+}
+
+/// A simulated inside NIC, with the steering that the daemon gives it.
+#[derive(Debug, Clone)]
+pub(crate) struct InsideNic {
+    pub(crate) nic: Nic,
+    steerer: Option<CleartextSteerer>,
+}
+
+impl InsideNic {
+    pub(crate) fn start(driver: Driver, workers: u32) -> Self {
+        let mut nic = Nic::new(driver, workers);
+        let queues = nic.queues;
+        let steerer = CleartextSteerer::start(&mut nic, queues).ok().flatten();
+        Self { nic, steerer }
+    }
+
+    pub(crate) const fn is_steered(&self) -> bool {
+        self.steerer.is_some()
+    }
+
+    pub(crate) fn follow(&mut self, wanted: CleartextSteering) {
+        let Some(steerer) = &mut self.steerer else { return };
+        steerer.follow(wanted);
+        while !steerer.is_settled() {
+            assert_eq!(steerer.step(&mut self.nic), Ok(()));
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use super::deliveries::Resumption;
 use super::disk::Disk;
 use super::faults::DiskHealth;
 use super::helpers::Helpers;
-use super::nic::{Driver, Nic};
+use super::nic::{Driver, InsideNic, Nic};
 use super::radius::RadiusServer;
 use super::replication::{MarkThread, Task};
 use super::scripted::Shell;
@@ -111,6 +111,7 @@ pub struct Node {
     helpers: Option<Helpers>,
     /// The outside NIC, if it spreads frames over the workers.
     nic: Option<Nic>,
+    inside_nic: Option<InsideNic>,
     disk: Disk,
     limits: WorkerLimits,
     /// Whether the simulated member's disk rejects all writes.
@@ -195,7 +196,7 @@ impl Node {
         node.start_service(ServiceManager::default());
         node.controller = ControllerTime::new(setup);
         node.set_shell(setup.shell.clone());
-        node.set_nic(setup.nic);
+        node.set_nics(setup.nic, setup.inside_nic);
         node.start_helpers(setup.helpers, setup.seed);
         node.aggregation = Aggregation { packets: setup.frame_packets };
         Ok(node)
@@ -253,7 +254,7 @@ impl Node {
         node.accounting = self.accounting;
         node.commands = self.commands;
         node.disk_health = self.disk_health;
-        node.set_nic(self.nic.map(|nic| nic.driver));
+        node.set_nics(self.nic.map(|nic| nic.driver), self.inside_nic.map(|it| it.nic.driver));
         node.start_helpers(self.helpers.map(|it| it.setup).unwrap_or_default(), now.0);
         node.controller = self.controller.restarted();
         node.aggregation = self.aggregation;
@@ -318,6 +319,7 @@ impl Node {
             are_commands_stalled: false,
             helpers: None,
             nic: None,
+            inside_nic: None,
             disk,
             limits,
             disk_failed: false,
@@ -502,10 +504,11 @@ impl Node {
         Some(())
     }
 
-    /// Gives the node an outside NIC with this driver and one queue for each worker.
-    fn set_nic(&mut self, driver: Option<Driver>) {
+    /// Gives the node NICs with these drivers and one queue for each worker.
+    fn set_nics(&mut self, outside: Option<Driver>, inside: Option<Driver>) {
         let workers = self.config.traffic.as_ref().map_or(0, |traffic| traffic.workers);
-        self.nic = driver.map(|driver| Nic::start(driver, workers).0);
+        self.nic = outside.map(|driver| Nic::start(driver, workers).0);
+        self.inside_nic = inside.map(|driver| InsideNic::start(driver, workers));
     }
 
     fn helper_deadline(&self) -> Option<Nanos> {
@@ -605,7 +608,10 @@ impl Node {
     /// Delivers a frame to one of the node's ports.
     pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
         // Without receive-side scaling everything arrives at the first worker.
-        let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
+        let nic = match side {
+            Side::Outside => self.nic.as_ref(),
+            Side::Inside => self.inside_nic.as_ref().map(|it| &it.nic),
+        };
         if self.run_state != RunState::Dead
             && let Some(slot) = self.workers.get_mut(nic.map_or(0, |nic| nic.queue_of(frame)))
         {
@@ -729,6 +735,9 @@ impl Node {
                     self.fill_rings();
                     self.publisher.publish(tables);
                     self.controller.work.publications += 1;
+                    if let Some(nic) = &mut self.inside_nic {
+                        self.member.cleartext_steering().into_iter().for_each(|it| nic.follow(it));
+                    }
                 }
                 Output::Lease(end) => self.lease.set(end),
                 Output::NotifyTarget { target, notice } => {

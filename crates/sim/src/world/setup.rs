@@ -4,7 +4,7 @@ use super::dual_stack::{select_v6, v6_of};
 use super::helpers::HelperSetup;
 use super::host::{Target, TargetAddresses};
 use super::login::{Login, add_group_connections, configure_gateway};
-use super::nic::{Driver, Nic};
+use super::nic::{Driver, InsideNic, Nic};
 use super::peer::PeerSetup;
 use super::scripted::Shell;
 use super::settings::settings_of;
@@ -70,6 +70,8 @@ pub struct Setup {
     /// The driver of each member's outside NIC. With `None`, every frame arrives at the first
     /// worker.
     pub nic: Option<Driver>,
+    /// The same for the inside NIC.
+    pub inside_nic: Option<Driver>,
     /// The number of packets that each worker can queue, for example while it waits for more
     /// sequence numbers to be committed.
     pub held_packets: usize,
@@ -215,6 +217,7 @@ impl Default for Setup {
             workers: 1,
             helpers: HelperSetup::default(),
             nic: None,
+            inside_nic: None,
             held_packets: HELD_PACKETS_MIN,
             peers: 1,
             swarm_peers: 0,
@@ -454,6 +457,8 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     ike.local_v6 = setup.outside_v6.then(|| v6_of(COMMON));
     ike.workers = setup.workers;
     ike.steering = setup.nic.map(|nic| Nic::start(nic, setup.workers).1).unwrap_or_default();
+    ike.steers_cleartext =
+        setup.inside_nic.is_some_and(|nic| InsideNic::start(nic, setup.workers).is_steered());
     let config = MemberConfig {
         id: MemberId(1),
         incarnation: Incarnation(0),

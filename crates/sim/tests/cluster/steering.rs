@@ -1,10 +1,11 @@
-//! ESP reaches the worker of its SA without a hand-off, on NICs with the limits of each DPDK
+//! A packet reaches the worker of its SA without a hand-off, on NICs with the limits of each DPDK
 //! driver.
 
 use super::*;
 use holdfast_datapath::Metric;
-use holdfast_ike::{EspKinds, RSS_KEY, Start};
+use holdfast_ike::{EspKinds, Start};
 use holdfast_member::steering::RssLimits;
+use holdfast_packet::rss::STANDARD_KEY;
 use holdfast_sim::world::{Driver, KeyUpdate, SpiRules};
 use holdfast_sim::world::{Nic, toeplitz};
 use std::collections::BTreeSet;
@@ -122,7 +123,7 @@ fn simulated_nic_computes_the_rss_hashes_of_microsofts_verification_suite() {
         });
         let ports = ends.map(|end| end.port().to_be_bytes()).concat();
         let inputs = [addresses.concat(), [addresses.concat(), ports].concat()];
-        assert_eq!(inputs.map(|input| toeplitz(&RSS_KEY[..40], &input)), expected, "{source}");
+        assert_eq!(inputs.map(|input| toeplitz(&STANDARD_KEY[..40], &input)), expected, "{source}");
     }
 }
 
@@ -247,4 +248,51 @@ fn parallel_child_sas_of_one_peer_each_use_a_different_worker_also_after_a_rekey
         assert_eq!(workers_of_sas(&world).len(), 4);
         rekey_all(&mut world);
     }
+}
+
+/// Returns the packets that change workers in either direction while every peer is being answered.
+fn all_handoffs(world: &mut World) -> u64 {
+    let so_far = |world: &World| -> u64 {
+        world.node(owner(world)).unwrap().counters().map(|it| it.metric(Metric::HandedOff)).sum()
+    };
+    let (start, before) = (world.now(), so_far(world));
+    world.run_for_ms(10);
+    assert!(world.peers().iter().all(|peer| peer.was_answered_since(start)));
+    so_far(world) - before
+}
+
+#[test]
+fn replies_to_nat_ports_reach_their_worker_also_after_a_rekey_and_a_switchover() {
+    let with_nat = |inside| Setup {
+        members: 3,
+        source_nat: true,
+        phones: true,
+        inside_nic: Some(inside),
+        ..setup(I40E)
+    };
+    assert!(all_handoffs(&mut connected(with_nat(vmxnet3("vmxnet3", ALL)))) > 0);
+
+    let mut world = connected(with_nat(I40E));
+    assert_eq!(all_handoffs(&mut world), 0);
+    rekey_all(&mut world);
+    assert_eq!(all_handoffs(&mut world), 0);
+
+    let first = owner(&world);
+    ask(&mut world, first, OperatorRequest::handover(None));
+    world.run_for_ms(200);
+    assert_ne!(owner(&world), first);
+    assert_eq!(all_handoffs(&mut world), 0);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn packets_for_a_site_reach_its_worker_if_the_nic_has_flow_rules() {
+    let handoffs = |inside| {
+        let site =
+            |seed| Setup { seed, peers: 1, subnets: 1, inside_nic: Some(inside), ..setup(I40E) };
+        (1..=4).map(|seed| all_handoffs(&mut connected(site(seed)))).sum::<u64>()
+    };
+
+    assert!(handoffs(I40E) > 0);
+    assert_eq!(handoffs(MLX5), 0);
 }

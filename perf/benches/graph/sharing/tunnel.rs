@@ -9,7 +9,7 @@ use holdfast_datapath::{
     CipherGroup, Controls, Counters, DropReason, Handoff, Metric, SaRef, Tables, Worker,
     WorkerParts,
 };
-use holdfast_ipsec::{InboundSa, Spd};
+use holdfast_ipsec::{InboundSa, Spd, WorkerLayout};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Side, ethernet, ipv4};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,15 +46,16 @@ impl<'a> TunnelBench<'a> {
         mut groups: Vec<CipherGroup<PooledBuf>>,
     ) -> [Self; N] {
         let (pair, mask) = (tunnel.load.parameters(0), N as u32 - 1);
+        let layout = WorkerLayout::new(mask, false);
         let spi = pair.inbound_spi;
         let mut spd = Spd::new();
-        spd.insert(pair.selectors, SaRef { worker: spi.outbound_worker(mask), slot: spi.into() });
+        spd.insert(pair.selectors, SaRef { worker: spi.outbound_worker(layout), slot: spi.into() });
         let tables = Arc::new(Tables { generation: 2, spd, ..setup::tables(tunnel.load) });
         let mut handoffs = Handoff::mesh(N as u32).into_iter();
         let mut benches = arrivals.map(|arrivals| {
             let handoff = handoffs.next().expect("one for each worker");
             let placed = [
-                (Direction::Encrypt, spi.outbound_worker(mask)),
+                (Direction::Encrypt, spi.outbound_worker(layout)),
                 (Direction::Decrypt, spi.worker(mask)),
             ];
             let directions =

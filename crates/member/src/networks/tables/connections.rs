@@ -7,7 +7,8 @@ use crate::routing::rules::RouteRules;
 use holdfast_datapath::ConnectionNetworks;
 use holdfast_ike::Start;
 use holdfast_ipsec::{
-    ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, TrafficSelector, mapped_selectors,
+    AddressRange, ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, TrafficSelector,
+    mapped_selectors,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,6 +34,8 @@ pub(crate) struct ConnectionTables {
     pub(super) awaited: Arc<Spd<()>>,
     /// The addresses of pools that lie within the inside network.
     pub(super) on_link: Arc<RangeWidths>,
+    /// The first address of each range of a pool.
+    pub(super) pool_starts: Arc<BTreeSet<IpAddr>>,
     /// The IKE connections' access rules and prefix NAT mappings, compiled for the packet workers.
     pub(crate) rules: Arc<RuleBook>,
     /// The access rules of the previous configuration, which stay in use for a moment. Holding them
@@ -67,9 +70,11 @@ impl ConnectionTables {
             awaited.insert(Selectors { local: connection.inside_ts().into_owned(), remote }, ());
         }
         let pools = connections.iter().filter_map(|it| it.pool.as_ref());
-        let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, &it.on_link)).collect();
-        let on_link = pools.into_values().flatten().map(|range| (*range, 0));
+        let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, it)).collect();
+        let on_link = pools.values().flat_map(|it| &it.on_link).map(|range| (*range, 0));
+        let pool_starts = pools.values().flat_map(|it| &it.ranges).map(AddressRange::first);
         Self {
+            pool_starts: Arc::new(pool_starts.collect()),
             on_link: Arc::new(RangeWidths::new(on_link)),
             per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
             metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),

@@ -4,13 +4,13 @@
 //!   policy, route, rules, NAT --> slot --`Activate`--> the newest SA pair that may send
 //! ```
 //!
-//! The Child SAs of one IKE SA share a slot if they have the same selectors, mode and worker, as an
+//! The Child SAs of one IKE SA share a slot if they have the same selectors, mode and workers, as an
 //! SA and its replacement do. They have the same rights, because those belong to the IKE SA. A rekey
 //! therefore changes no table, and only activates another pair on the workers.
 
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_datapath::SaRef;
-use holdfast_ipsec::{SaSlot, Selectors, Spi};
+use holdfast_ipsec::{SaSlot, Selectors, Spi, WorkerLayout};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ struct Occupancy {
 /// The slots of all Child SAs, including those that linger.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
-    spi_mask: u32,
+    layout: WorkerLayout,
     pairs: BTreeMap<Spi, Pair>,
     by_index: Vec<Occupancy>,
     /// The slots whose last pair is gone, but may still be on a worker.
@@ -61,8 +61,8 @@ pub(crate) struct Slots {
 }
 
 impl Slots {
-    pub(super) fn new(spi_mask: u32) -> Self {
-        Self { spi_mask, ..Self::default() }
+    pub(super) fn new(layout: WorkerLayout) -> Self {
+        Self { layout, ..Self::default() }
     }
 
     pub(crate) fn of(&self, spi: Spi) -> Option<SaSlot> {
@@ -85,7 +85,7 @@ impl Slots {
 
     /// Returns the reference by which the tables name the slot of `spi`.
     pub(super) fn reference(&self, spi: Spi) -> Option<SaRef> {
-        Some(SaRef { worker: spi.outbound_worker(self.spi_mask), slot: self.of(spi)? })
+        Some(SaRef { worker: spi.outbound_worker(self.layout), slot: self.of(spi)? })
     }
 
     /// Returns whether the slot of a record's SPI was assigned to an earlier SA.
@@ -102,7 +102,7 @@ impl Slots {
         let is_alike = |other: &&ChildRecord| {
             let theirs = &other.parameters;
             other.ike == child.ike
-                && theirs.inbound_spi.worker(self.spi_mask) == spi.worker(self.spi_mask)
+                && theirs.inbound_spi.workers(self.layout).eq(spi.workers(self.layout))
                 && (theirs.mode, &theirs.selectors) == (own.mode, &own.selectors)
                 && !self.is_outdated(other)
         };
