@@ -15,6 +15,7 @@ use rand_core::Rng;
 use crate::addressing::spi::SpiAllocator;
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::initiate::Initiator;
+use crate::overload::rekey_job::RekeyJobs;
 use crate::ready::Step;
 use crate::sa::half_open::HalfOpenTable;
 use crate::sa::{Path, SaTable};
@@ -75,6 +76,7 @@ pub(crate) struct Outbox {
     pub(crate) outcomes: VecDeque<Outcome>,
     pub(crate) remarks: VecDeque<Remark>,
     pub(crate) counters: IkeCounters,
+    pub(crate) rekey_jobs: RekeyJobs,
     /// The encodings (such as text or hexadecimal) of ambiguous pre-shared keys that peers were
     /// already reported to use, by connection name. The configuration bounds the size of this set.
     pub(crate) reported_readings: BTreeSet<(String, &'static str)>,

@@ -60,9 +60,6 @@ pub struct Ike {
     pub(crate) sas: SaTable,
     pub(crate) responder: Responder,
     pub(crate) initiator: Initiator,
-    /// Whether the caller runs public-key operations, for example on another thread. See
-    /// [`offload_jobs`](Self::offload_jobs).
-    offloads_jobs: bool,
     /// The number of public-key operations that the IKE endpoint has handed to its caller to run,
     /// and whose results have not come back.
     running_jobs: usize,
@@ -116,7 +113,6 @@ impl Ike {
             out: Outbox::default(),
             sas: SaTable::new(),
             initiator: Initiator::default(),
-            offloads_jobs: false,
             running_jobs: 0,
             ready: VecDeque::new(),
             last_ready_id: 0,
@@ -147,6 +143,7 @@ impl Ike {
             self.flush(now);
         }
         self.run_jobs(now);
+        self.resume_interrupted(now);
         self.initiations_timeout(now);
         self.sas.expire_closed(now);
         while let Some(mut sa) = self.sas.take_due(now) {
@@ -162,7 +159,8 @@ impl Ike {
         let begun = self.initiator.timers.first().map(|(at, _)| *at);
         let withheld = self.responder.withheld.first().map(|(at, _)| *at);
         let half_open = self.responder.half_open.deadline();
-        [self.sas.deadline(), begun, withheld, half_open].into_iter().flatten().min()
+        let interrupted = self.out.rekey_jobs.interrupted.first().map(|_| Nanos::ZERO);
+        [self.sas.deadline(), begun, withheld, half_open, interrupted].into_iter().flatten().min()
     }
 
     /// Returns the next batch of changes to replicated SA records to commit, and of IKE datagrams
@@ -172,10 +170,12 @@ impl Ike {
     }
 
     /// Returns whether the IKE state machine has output for its caller to poll: SA record changes
-    /// and datagrams, an event, or a public-key job for an IKE SA that we are initiating.
+    /// and datagrams, an event, or a public-key job for a rekey or an initiation.
     #[must_use]
     pub fn has_output(&self) -> bool {
-        !(self.ready.is_empty() && self.out.outcomes.is_empty() && self.initiator.jobs.is_empty())
+        let has_jobs = !self.initiator.jobs.is_empty() || !self.out.rekey_jobs.queued.is_empty();
+        let may_start_job = has_jobs && self.running_jobs < crate::Job::RUNNING_MAX;
+        !self.ready.is_empty() || !self.out.outcomes.is_empty() || may_start_job
     }
 
     /// Returns the next IKE event, such as the result of a local command. Call this after every
@@ -199,6 +199,7 @@ impl Ike {
     pub fn clear(&mut self) -> impl Send + use<> {
         self.responder.report_unreplicated_logins(&self.settings, &mut self.out);
         self.initiator.jobs.clear();
+        self.out.rekey_jobs.clear();
         let initiations = (take(&mut self.initiator.by_spi), take(&mut self.initiator.timers));
         let steps = (take(&mut self.ready), take(&mut self.out.outcomes), take(&mut self.out.step));
         let empty = HalfOpenTable::new(self.settings.config.half_open_limit);
@@ -239,7 +240,8 @@ impl Ike {
                 Fate::Keep
             } else if header.response {
                 sa.handle_response(&mut self.sa_context(now), message)
-            } else if self.sas.requests.allows(now, sa.source()) {
+            } else if self.out.rekey_jobs.has_answer() || self.sas.requests.allows(now, sa.source())
+            {
                 let request = sa.accept_request(&mut self.sa_context(now), message);
                 let fate = request.map_or(Fate::Keep, |(first, content)| {
                     self.responder.half_open.forget(own);

@@ -6,3 +6,4 @@ pub(crate) mod budget;
 pub(crate) mod cookie;
 pub(crate) mod fairness;
 pub(crate) mod job;
+pub(crate) mod rekey_job;

@@ -470,7 +470,9 @@ impl IkeSa {
         repeated: bool,
     ) -> Option<(PayloadType, Vec<u8>)> {
         let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
-        message.open(cx.now, cx.out, keys, &mut self.request_fragments, repeated)
+        let returned = cx.out.rekey_jobs.take_plaintext(message.datagram);
+        returned
+            .or_else(|| message.open(cx.now, cx.out, keys, &mut self.request_fragments, repeated))
     }
 
     /// Decrypts and reassembles a response from the peer, whose fragments may arrive between those
@@ -481,7 +483,8 @@ impl IkeSa {
         message: Message<'_>,
     ) -> Option<(PayloadType, Vec<u8>)> {
         let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
-        message.open(cx.now, cx.out, keys, &mut self.response_fragments, false)
+        let returned = cx.out.rekey_jobs.take_plaintext(message.datagram);
+        returned.or_else(|| message.open(cx.now, cx.out, keys, &mut self.response_fragments, false))
     }
 
     /// Returns the earliest timer deadline of this SA and its Child SAs.

@@ -91,7 +91,7 @@ impl Exchanges {
 }
 
 impl Member {
-    /// Has public-key operations for unauthenticated peers emitted as [`Output::RunJob`]. Otherwise
+    /// Has public-key operations emitted as [`Output::RunJob`]. Otherwise
     /// they run within [`Self::handle`], and can take longer than a lease lasts.
     pub const fn offload_jobs(&mut self) {
         self.ike.offload_jobs();
@@ -155,12 +155,28 @@ impl Member {
     /// Passes the result of an offloaded public-key operation to IKE, unless this member may not
     /// answer now. The peer then retransmits its request.
     pub(crate) fn on_job_done(&mut self, now: Nanos, result: JobResult) {
+        if result.is_for_rekey() {
+            return self.on_rekey_job_done(now, result);
+        }
         if self.cx.is_active_owner(now) && self.ike_serves() && self.ike_is_complete() {
             self.ike.set_partial(false);
             self.ike.job_done(now, result);
         } else {
             self.ike.discard_result(&result);
         }
+    }
+
+    /// Continues a rekey under the conditions for a datagram, which is what the result stands for.
+    fn on_rekey_job_done(&mut self, now: Nanos, result: JobResult) {
+        let source = result.datagram().map(|it| self.ike.source_of(it));
+        let has_room = source.is_none_or(|it| self.exchanges.outbox.has_room_for(it));
+        if !self.cx.is_active_owner(now) || !self.exchanges.ike_runs() || !has_room {
+            return self.ike.discard_result(&result);
+        }
+
+        self.ike.set_partial(!self.ike_is_complete());
+        self.ike.job_done(now, result);
+        self.exchanges.take_steps(&mut self.ike, source.unwrap_or(Source::UNVERIFIED));
     }
 
     /// Passes a RADIUS server's answer, or a timeout, to IKE. A member that has lost ownership has

@@ -6,7 +6,9 @@ use holdfast_packet::Nanos;
 use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
 use crate::exchanges::initiate_jobs::Response;
 use crate::exchanges::message::Message;
-use crate::overload::job::{Job, JobResult, Output};
+use crate::overload::job::{Job, JobResult, Output, Work};
+use crate::overload::rekey_job::RekeyWork;
+use crate::sa::IkeSa;
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
 impl Job {
@@ -17,11 +19,11 @@ impl Job {
 }
 
 impl Ike {
-    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
+    /// Leaves the public-key operations to the caller, who from now on
     /// calls [`Self::poll_job`] after every input. By default they run within the call that needs
     /// them.
     pub const fn offload_jobs(&mut self) {
-        self.offloads_jobs = true;
+        self.out.rekey_jobs.are_offloaded = true;
     }
 
     /// Returns the next public-key operation for the caller to run. The peers' source addresses
@@ -31,9 +33,11 @@ impl Ike {
         if self.running_jobs >= Job::RUNNING_MAX {
             return None;
         }
-        // Our own initiations are few, and a flood of clients must not delay them.
+        // A flood of clients must delay neither our own initiations nor the rekeys.
         let own = self.initiator.jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
+        let rekeys = &mut self.out.rekey_jobs.queued;
         let (ike, ticket, work) = own
+            .or_else(|| rekeys.pop_front().map(|(ike, work)| (ike, None, Work::Rekey(work).into())))
             .or_else(|| self.responder.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
         self.running_jobs += 1;
         Some(Job { ike, ticket, work })
@@ -55,6 +59,7 @@ impl Ike {
             (Output::Agreed(exchanged), _) => {
                 self.responder.finish_init(&mut context!(self, now), spi, exchanged)
             }
+            (Output::Rekey(work), _) => self.resume_rekey(now, spi, work),
             (_, None) => {}
             (Output::Encapsulated(exchanged), Some((_, request))) => {
                 self.responder.finish_intermediate(&mut context!(self, now), &request, exchanged);
@@ -78,6 +83,9 @@ impl Ike {
         if let Some(ticket) = result.ticket {
             return drop(self.initiator.take_waiting(result.ike, ticket));
         }
+        if let Output::Rekey(work) = &*result.output {
+            return self.out.rekey_jobs.discard(result.ike, work);
+        }
         self.responder.half_open.take_pending(result.ike);
         if let Some(half_open) = self.responder.half_open.get_mut(result.ike) {
             half_open.computed.waiting = None;
@@ -87,10 +95,31 @@ impl Ike {
     /// Runs all queued public-key operations on the current thread, unless the caller has chosen to
     /// run them.
     pub(super) fn run_jobs(&mut self, now: Nanos) {
-        while !self.offloads_jobs
+        while !self.out.rekey_jobs.are_offloaded
             && let Some(job) = self.poll_job()
         {
             self.job_done(now, job.run());
+        }
+    }
+
+    fn resume_rekey(&mut self, now: Nanos, spi: IkeSpi, work: RekeyWork) {
+        if !self.out.rekey_jobs.end(spi, &work) {
+            return;
+        }
+
+        let datagram = work.datagram().cloned();
+        self.out.rekey_jobs.finished = Some(work);
+        match datagram {
+            Some(datagram) => self.dispatch(now, &datagram),
+            None => self.update(now, spi, IkeSa::start_next),
+        }
+        self.out.rekey_jobs.finished = None;
+    }
+
+    /// Starts the jobs again whose results our queued requests did not get.
+    pub(super) fn resume_interrupted(&mut self, now: Nanos) {
+        for spi in std::mem::take(&mut self.out.rekey_jobs.interrupted) {
+            self.update(now, spi, IkeSa::start_next);
         }
     }
 

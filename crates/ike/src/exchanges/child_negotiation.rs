@@ -1,7 +1,7 @@
 //! The code shared by all exchanges that create a Child SA: choosing its algorithms and traffic
 //! selectors, and building its parameters (RFC 7296 sections 2.7, 2.9 and 2.17).
 
-use holdfast_crypto::{CryptoError, Group, PrivateKey, SecretBytes};
+use holdfast_crypto::{CryptoError, Group, SecretBytes};
 use holdfast_ipsec::{
     ChildSaParameters, Mode, NARROWED_MAX, SaKey, Selectors, Spi, TrafficSelector, narrow,
 };
@@ -361,12 +361,10 @@ pub(crate) fn exchange_keys(
             wanted,
         ));
     };
-    let private = PrivateKey::generate(group, cx.random);
-    let Ok(shared) = private.agree(ke.public) else {
+    cx.out.rekey_jobs.answer(group, ke.public, cx.random).ok_or_else(|| {
         cx.out.counters.count(Refusal::PublicValue);
-        return Err(ChildRefusal::Syntax);
-    };
-    Ok((private.public_bytes(), shared))
+        ChildRefusal::Syntax
+    })
 }
 
 /// Narrows the traffic selectors that a peer proposes to what the connection allows.

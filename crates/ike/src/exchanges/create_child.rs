@@ -44,7 +44,8 @@ impl IkeSa {
             }
             Ok(offers) => {
                 let of_ike = offers.iter().any(|offer| offer.protocol == Some(Protocol::Ike));
-                cx.sas.charge_exchange(cx.now, self, contents, of_ike);
+                let uncharged = (!cx.out.rekey_jobs.has_answer()).then_some(contents);
+                cx.sas.charge_exchange(cx.now, self, uncharged, of_ike);
                 if of_ike {
                     self.answer_ike_rekey(cx, contents, &offers, &mut chain)
                 } else {

@@ -24,6 +24,7 @@ use crate::exchanges::create_child::TEMPORARY_FAILURE;
 use crate::exchanges::follow_up_child::PendingChildSa;
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_ike::{IkeRekey, accepted_rekey};
+use crate::overload::rekey_job::RekeyJobs;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::algorithm::IkeSuite;
 use crate::sa::{Fate, IkeSa, Pending, Phase, Task};
@@ -147,7 +148,7 @@ impl IkeSa {
         asked: IkeRekey,
         contents: &Payloads<'_>,
     ) {
-        let (halfway, link) = match halfway(asked, contents) {
+        let (halfway, link) = match halfway(&cx.out.rekey_jobs, asked, contents) {
             Ok(agreed) => agreed,
             Err(malformed) => {
                 self.close_on_invalid_public_value(malformed);
@@ -202,13 +203,14 @@ pub(crate) fn encapsulate(
 /// Validates the response to our CREATE_CHILD_SA request. Returns the negotiated IKE SA, and the
 /// ADDITIONAL_KEY_EXCHANGE data to echo in the next request.
 fn halfway<'a>(
+    jobs: &RekeyJobs,
     asked: IkeRekey,
     contents: &'a Payloads<'_>,
 ) -> Result<(PendingIkeSa, &'a [u8]), Malformed> {
     let IkeRekey { spi: local, nonce: nonce_i, suite, private, .. } = asked;
     let (remote, ke) = accepted_rekey(&suite, contents)?;
     let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).ok_or(Malformed::Value)?;
-    let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
+    let shared = jobs.agree(&private, ke.public).ok_or(Malformed::PublicValue)?;
     let nonce_r = contents.nonce()?.to_vec();
     Ok((PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared }, link.data))
 }

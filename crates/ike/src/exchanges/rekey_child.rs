@@ -1,5 +1,7 @@
 //! Child SA rekeys that we initiate (RFC 7296 sections 1.3.3, 2.8 and 2.8.1).
 
+use std::sync::Arc;
+
 use holdfast_crypto::{PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
@@ -51,7 +53,7 @@ pub(crate) struct ChildRekey {
     pub(crate) inbound: Spi,
     pub(crate) nonce: Vec<u8>,
     pub(crate) suite: ChildSuite,
-    pub(crate) private: Option<PrivateKey>,
+    pub(crate) private: Option<Arc<PrivateKey>>,
     pub(crate) collision: Option<Collision<Spi>>,
 }
 
@@ -131,19 +133,19 @@ impl IkeSa {
         let inbound = cx.child_spis().replacing(self, old);
         cx.sas.child_owners.insert(inbound, self.local_spi);
         let nonce = draw_nonce(cx.random);
-        let private = suite.group.map(|group| PrivateKey::generate(group, cx.random));
+        let key = suite.group.map(|group| cx.out.rekey_jobs.key_for_request(group, cx.random));
         let offers = self.child_offers(cx, old, suite).map(|offers| offers.proposals(inbound));
         if mode.is_transport() {
             use_transport(&mut chain);
         }
         chain.push(PayloadType::SA, Proposal::emit_all(&offers.unwrap_or_default()));
         chain.push(PayloadType::NONCE, nonce.clone());
-        if let Some(private) = &private {
-            let group = private.group().transform_id();
-            chain.key_exchange(group, &private.public_bytes());
+        if let Some((private, public)) = &key {
+            chain.key_exchange(private.group().transform_id(), public);
         }
         chain.push(PayloadType::TS_I, emit_selectors(&selectors.local));
         chain.push(PayloadType::TS_R, emit_selectors(&selectors.remote));
+        let private = key.map(|(private, _)| private);
         let asked = ChildRekey { old, inbound, nonce, suite, private, collision: None };
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, Pending::RekeyChild(asked));
     }
@@ -397,7 +399,7 @@ impl IkeSa {
         let shared = match (private, contents.key_exchange()?) {
             (None, _) => None,
             (Some(private), Some(ke)) if ke.group == private.group().transform_id() => {
-                Some(private.agree(ke.public).map_err(|_| Malformed::PublicValue)?)
+                Some(cx.out.rekey_jobs.agree(private, ke.public).ok_or(Malformed::PublicValue)?)
             }
             (Some(_), _) => return Err(Malformed::Missing(PayloadType::KE.0)),
         };

@@ -1,5 +1,7 @@
 //! IKE SA rekeys, as initiator and as responder (RFC 7296 sections 1.3.2, 2.8.2 and 2.18).
 
+use std::sync::Arc;
+
 use holdfast_crypto::PrivateKey;
 
 use crate::codec::{
@@ -26,7 +28,7 @@ pub(crate) struct IkeRekey {
     pub(crate) spi: IkeSpi,
     pub(crate) nonce: Vec<u8>,
     pub(crate) suite: IkeSuite,
-    pub(crate) private: PrivateKey,
+    pub(crate) private: Arc<PrivateKey>,
     pub(crate) collision: Option<Collision<IkeSpi>>,
 }
 
@@ -92,13 +94,13 @@ impl IkeSa {
         let suite = self.next_suite(&connection);
         let spi = cx.draw_ike_spi();
         let nonce = draw_nonce(cx.random);
-        let private = PrivateKey::generate(suite.group, cx.random);
+        let (private, public) = cx.out.rekey_jobs.key_for_request(suite.group, cx.random);
         let proposal = suite.proposal(1, spi.0.to_be_bytes().to_vec());
         let group = suite.group.transform_id();
         let mut chain = Chain::new();
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce.clone());
-        chain.key_exchange(group, &private.public_bytes());
+        chain.key_exchange(group, &public);
         self.extend_lifetimes_during_rekey(cx);
         let pending = Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision: None });
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
@@ -158,7 +160,8 @@ impl IkeSa {
     ) -> Result<(Self, Vec<u8>), Malformed> {
         let (remote, ke) = accepted_rekey(&asked.suite, contents)?;
         let (nonce_i, nonce_r) = (asked.nonce.clone(), contents.nonce()?.to_vec());
-        let shared = asked.private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
+        let shared =
+            cx.out.rekey_jobs.agree(&asked.private, ke.public).ok_or(Malformed::PublicValue)?;
         let lowest = Nonces { i: &nonce_i, r: &nonce_r }.lowest().to_vec();
         let (local, suite) = (asked.spi, asked.suite);
         let agreed = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };

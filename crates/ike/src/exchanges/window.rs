@@ -95,6 +95,9 @@ impl IkeSa {
             self.defer_request(cx, message);
             return None;
         }
+        if self.waits_for_secret(cx, message, (request.0, &request.1)) {
+            return None;
+        }
         self.follow_request(cx, message.path());
         self.answers_arrived(cx.now);
         if header.exchange == ExchangeType::CreateChildSa && self.hold.is_some() {
@@ -304,6 +307,9 @@ impl IkeSa {
             cx.out.counters.count(Refusal::UnexpectedResponse);
             return Fate::Keep;
         }
+        if self.waits_for_secret(cx, message, (first, &content)) {
+            return Fate::Keep;
+        }
         let Some(outstanding) = self.outstanding.take() else { return Fate::Keep };
         if matches!(outstanding.pending, Pending::Search) {
             self.finish_probing(outstanding.message_id);
@@ -393,6 +399,9 @@ impl IkeSa {
             }
             let queued = self.tasks.iter().copied().find(|task| !self.is_task_held(*task));
             let Some(task) = queued.or_else(|| check.take()) else { return };
+            if self.phase == Phase::Established && self.waits_for_key(cx, task) {
+                return;
+            }
             self.tasks.remove(&task);
             if self.phase != Phase::Established && task != Task::CloseIke {
                 continue;

@@ -37,15 +37,15 @@ impl IkeSa {
 
 impl SaTable {
     /// Charges a peer's CPU rate limit for the key exchange that its CREATE_CHILD_SA request asks
-    /// for.
+    /// for. The `contents` are left out if that was charged when it became a job.
     pub(crate) fn charge_exchange(
         &mut self,
         now: Nanos,
         sa: &IkeSa,
-        contents: &Payloads<'_>,
+        contents: Option<&Payloads<'_>>,
         rekeys_ike: bool,
     ) {
-        let ke = contents.key_exchange().ok().flatten();
+        let ke = contents.and_then(|it| it.key_exchange().ok()?);
         let cost = ke.and_then(|ke| Group::from_transform_id(ke.group)).map_or(0, cost_of);
         let extra = if rekeys_ike { IKE_REKEY_COST } else { 0 };
         self.requests.charge(now, sa.source(), cost + extra);

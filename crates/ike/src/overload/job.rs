@@ -1,4 +1,4 @@
-//! Public-key operations for unauthenticated peers, packaged as jobs that another thread can run.
+//! Public-key operations, packaged as jobs that another thread can run.
 //!
 //! ```text
 //!   request --> needs a result --> FairQueue --poll_job--> Job::run --job_done--> handled again
@@ -17,8 +17,9 @@ use holdfast_pki::{AuthData, CertificatePath, Credential, Hashes, Name, Presente
 
 use crate::codec::PayloadType;
 use crate::exchanges::responder::Responder;
+use crate::overload::rekey_job::RekeyWork;
 use crate::sa::half_open::Request;
-use crate::{IkeSpi, Refusal};
+use crate::{Datagram, IkeSpi, Refusal};
 
 /// The estimated CPU cost of a signature, and of checking one certificate, in the unit of
 /// [`cost_of`].
@@ -72,6 +73,8 @@ pub(crate) enum Work {
     },
     /// The computation of the signature for the gateway's AUTH payload.
     Sign { credential: Arc<Credential>, hashes: Hashes, signed: Vec<u8> },
+    /// The Diffie-Hellman computation of CREATE_CHILD_SA.
+    Rekey(RekeyWork),
 }
 
 /// Our KE payload's data and the shared secret; `None` if the peer's public value is invalid.
@@ -83,6 +86,7 @@ pub(crate) enum Output {
     Encapsulated(Exchanged),
     Verified(Checked),
     Signed(Signature),
+    Rekey(RekeyWork),
 }
 
 /// The result of checking a peer's certificate and signature, and the inputs that it is valid for.
@@ -138,6 +142,7 @@ impl Work {
                 SIGNATURE_COST * (1 + u32::from(count))
             }
             Self::Sign { .. } => SIGNATURE_COST,
+            Self::Rekey(work) => work.cost(),
         }
     }
 }
@@ -179,8 +184,23 @@ impl Job {
                 let auth = credential.sign(hashes, &signed).ok();
                 Output::Signed(Signature { credential, signed, auth })
             }
+            Work::Rekey(work) => Output::Rekey(work.run()),
         };
         JobResult { ike: self.ike, ticket: self.ticket, output: Box::new(output) }
+    }
+}
+
+impl JobResult {
+    /// Returns whether the result continues an exchange on an established IKE SA, instead of a login.
+    #[must_use]
+    pub fn is_for_rekey(&self) -> bool {
+        matches!(*self.output, Output::Rekey(_))
+    }
+
+    /// Returns the datagram of the rekey that waits for the result, unless the rekey is ours to begin.
+    #[must_use]
+    pub fn datagram(&self) -> Option<&Datagram> {
+        if let Output::Rekey(work) = &*self.output { work.datagram() } else { None }
     }
 }
 

@@ -706,7 +706,7 @@ impl<'a> RecordReader<'a> {
         let nonce = self.bytes()?.to_vec();
         let (cipher, esn) = (self.cipher()?, self.flag()?);
         let (group, additional) = self.exchanges()?;
-        let private = group.map(|group| self.private(group)).transpose()?;
+        let private = group.map(|group| self.private(group)).transpose()?.map(Into::into);
         let collision = match self.collision()? {
             None => None,
             Some((made, lowest)) => {
@@ -722,7 +722,7 @@ impl<'a> RecordReader<'a> {
         let spi = IkeSpi(self.cursor.u64()?);
         let nonce = self.bytes()?.to_vec();
         let suite = self.suite()?;
-        let private = self.private(suite.group)?;
+        let private = self.private(suite.group)?.into();
         let collision = self.collision()?;
         let collision = collision.map(|(made, lowest)| Collision { made: IkeSpi(made), lowest });
         Ok(Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision }))

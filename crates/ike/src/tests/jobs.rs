@@ -1,6 +1,6 @@
 //! Tests for offloaded public-key jobs, and for events that occur before a job's result arrives.
 
-use super::{assert_agreement, client, config};
+use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, CLIENT, GATEWAY_RSA, OTHER_CA, credential, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{Identity, Job, LocalAuth, Outcome, Refusal, RemoteAuth};
@@ -172,4 +172,103 @@ fn ike_initiator_ignores_the_crypto_job_result_for_a_dropped_response() {
     assert!(!is_initiated(&mut pair));
     pair.gateway.job_done(pair.now, current);
     assert!(is_initiated(&mut pair));
+}
+
+/// Returns a connected pair whose Child SAs are rekeyed with a key exchange.
+fn pair_with_pfs() -> Pair {
+    let mut config = config();
+    config.connections[0].esp_proposals = vec!["aes256gcm16-ecp256".parse().unwrap()];
+    let mut pair = Pair::new(config, client(), 4200);
+    assert!(pair.connect());
+    pair.gateway.rekey_child(pair.now, the_child(&pair)).unwrap();
+    pair.run_ms(1_000);
+
+    pair.gateway.offload_jobs();
+    pair
+}
+
+type Begin = fn(&mut Pair);
+
+/// The four kinds of rekey, each with the number of jobs that the gateway needs for it.
+const REKEYS: [(Begin, usize); 4] = [
+    (|pair| pair.gateway.rekey_child(pair.now, the_child(pair)).unwrap(), 2),
+    (|pair| pair.gateway.rekey_ike(pair.now, the_ike_sa(pair)).unwrap(), 2),
+    (
+        |pair| {
+            let theirs = pair.client.children().next().unwrap().inbound_spi;
+            pair.client.ike().rekey_child(pair.now, theirs).unwrap();
+        },
+        1,
+    ),
+    (
+        |pair| {
+            let theirs = pair.client.ike().sas().next().unwrap().spi;
+            pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
+        },
+        1,
+    ),
+];
+
+fn rekeys(pair: &Pair) -> u64 {
+    pair.gateway.counters().child_rekeys + pair.gateway.counters().ike_rekeys
+}
+
+#[test]
+fn rekey_waits_for_its_offloaded_key_exchange_and_ignores_retransmissions_meanwhile() {
+    for (begin, jobs) in REKEYS {
+        let mut pair = pair_with_pfs();
+        let before = rekeys(&pair);
+
+        begin(&mut pair);
+        for _ in 0..jobs {
+            let job = next_job(&mut pair);
+            pair.run_ms(5_000);
+            assert!(pair.gateway.poll_job().is_none() && rekeys(&pair) == before);
+            pair.gateway.job_done(pair.now, job.run());
+        }
+
+        pair.run_ms(1_000);
+        assert_eq!(rekeys(&pair), before + 1);
+        assert_agreement(&mut pair);
+    }
+}
+
+#[test]
+fn rekey_finishes_although_each_result_is_discarded_once() {
+    for (begin, jobs) in REKEYS {
+        let mut pair = pair_with_pfs();
+        let before = rekeys(&pair);
+
+        begin(&mut pair);
+        for _ in 0..jobs {
+            let result = next_job(&mut pair).run();
+            pair.gateway.discard_result(&result);
+            run_jobs(&mut pair, 1);
+        }
+
+        pair.run_ms(1_000);
+        assert_eq!(rekeys(&pair), before + 1);
+        assert_agreement(&mut pair);
+    }
+}
+
+#[test]
+fn simultaneous_rekeys_with_offloaded_key_exchanges_leave_one_sa() {
+    for (ours, theirs) in [(0, 2), (1, 3), (0, 3), (1, 2)] {
+        let mut pair = pair_with_pfs();
+        let before = rekeys(&pair);
+
+        REKEYS[ours].0(&mut pair);
+        REKEYS[theirs].0(&mut pair);
+        for _ in 0..300 {
+            pair.run_ms(100);
+            while let Some(job) = pair.gateway.poll_job() {
+                pair.gateway.job_done(pair.now, job.run());
+            }
+        }
+
+        assert!(rekeys(&pair) > before);
+        assert_eq!(pair.gateway.sas().flat_map(|sa| sa.children).count(), 1);
+        assert_agreement(&mut pair);
+    }
 }
