@@ -274,8 +274,11 @@ pub(super) fn preview(socket: &Path, request: ChangeSettings) -> Result<Settings
 }
 
 /// Has the daemon check the running configuration, or find the connection of each local user.
-pub(super) fn check_running(socket: &Path, logins: bool) -> Result<CheckedSettings, Fault> {
-    let request = RequestKind::CheckSettings(CheckSettings { logins });
+pub(super) fn check_running(
+    socket: &Path,
+    request: CheckSettings,
+) -> Result<CheckedSettings, Fault> {
+    let request = RequestKind::CheckSettings(request);
     match DaemonClient::connect_for_change(socket)?.ask(request)? {
         ResponseKind::CheckedSettings(checked) => Ok(checked),
         _ => Err(unexpected_response()),

@@ -91,7 +91,9 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
 /// does not answer is reported by [`of_member`].
 fn of_running_configuration(socket: &Path, known: &[Finding]) -> Vec<Finding> {
     const CHECK: &str = "running configuration";
-    let Ok(checked) = request::status(socket).and_then(|_| check_running(socket, false)) else {
+    let Ok(checked) = request::status(socket)
+        .and_then(|_| check_running(socket, holdfast_api::CheckSettings::default()))
+    else {
         return Vec::new();
     };
     if checked.findings.is_empty() {

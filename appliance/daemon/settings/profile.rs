@@ -1,13 +1,9 @@
 //! Generates a VPN client's profile for the HTTPS API. No token can read a secret, so it holds none.
 
-use super::running::Running;
-use crate::config::Config;
+use super::running::{Running, logins};
 use crate::config::edit::setting_name;
 use crate::convert::profiles::{Client, Unusable, public_profile};
-use crate::daemon::start::shared_config;
 use holdfast_api::{Failure, FailureCode, Profile, ProfileRequest, UserLogin};
-use holdfast_eap::normal_name;
-use holdfast_member::{ReadingPurpose, user_logins};
 use holdfast_options::daemon::connection;
 
 /// A request for a profile that fits the running configuration.
@@ -23,7 +19,7 @@ impl ProfileOrder {
             .map_err(|it| refusal(FailureCode::InvalidRequest, "client", &it.what, &it.remedy))?;
         let (settings, config) = self.running.parse()?;
 
-        let login = self.local_login(&config);
+        let login = logins(&config, Some(&self.request.user)).pop();
         let connection = self.connection(login.as_ref())?;
         if !settings.contains_key(&setting_name(connection::SECTION, connection)) {
             let what = format!("there is no connection {connection:?}");
@@ -45,16 +41,6 @@ impl ProfileOrder {
             reconnect_script: profile.reconnect_script.unwrap_or_default(),
             remarks: profile.remarks,
         })
-    }
-
-    /// Returns the connections that the user gets, if the user is local.
-    fn local_login(&self, config: &Config) -> Option<UserLogin> {
-        let purpose = ReadingPurpose::InForce(self.running.settings.generation());
-        let mut shared = shared_config(purpose, config, config.traffic.as_ref()?, Vec::new());
-
-        let wanted = normal_name(&self.request.user);
-        shared.users.retain(|name, _| normal_name(name) == wanted);
-        user_logins(&shared, crate::config::now_unix_s()).pop()
     }
 
     /// Chooses the connection. A local user's profile must be for one that the login really gets.

@@ -3,10 +3,11 @@
 use super::{WITNESS, in_one_line, lock};
 use crate::config::shared::Reader;
 use crate::config::{Config, now_unix_s};
-use crate::daemon::start::shared_config;
-use holdfast_api::{CheckSettings, CheckedSettings, Failure, FailureCode};
+use crate::daemon::start::addresses_of;
+use holdfast_api::{CheckSettings, CheckedSettings, Failure, FailureCode, UserLogin};
 use holdfast_cluster::{SettingMap, Settings};
-use holdfast_member::{ReadingPurpose, user_logins};
+use holdfast_eap::normal_name;
+use holdfast_member::user_logins;
 use holdfast_plan::{finding_of, shortened};
 use std::sync::{Arc, Mutex};
 
@@ -26,7 +27,8 @@ impl Running {
         let on_witness = || {
             Failure::of(FailureCode::ConfigUnavailable, WITNESS, "run the command on a full member")
         };
-        let mut reader = lock(self.reader.as_ref().ok_or_else(on_witness)?);
+        // A change must not wait for the parser, nor lose what the parser has kept for it.
+        let mut reader = lock(self.reader.as_ref().ok_or_else(on_witness)?).clone();
 
         let revision = self.settings.generation();
         let settings = match revision {
@@ -42,6 +44,18 @@ impl Running {
     }
 }
 
+/// Returns the connections that the local users get, or `only` the one with that name.
+pub(super) fn logins(config: &Config, only: Option<&str>) -> Vec<UserLogin> {
+    let Some(traffic) = &config.traffic else { return Vec::new() };
+    let wanted = only.map(normal_name);
+    let is_wanted = |name: &str| wanted.as_ref().is_none_or(|it| *it == normal_name(name));
+    let users = traffic.users.iter().filter(|(name, _)| is_wanted(name));
+    let users = users.map(|(name, account)| (name.clone(), account.clone())).collect();
+
+    let commons: Vec<_> = addresses_of(traffic, config.shard).commons().collect();
+    user_logins(&traffic.connections, users, &traffic.groups, &commons, now_unix_s())
+}
+
 /// A request to check the running configuration.
 #[derive(Debug)]
 pub struct RunningCheck {
@@ -55,10 +69,9 @@ impl RunningCheck {
         let (_, config) = self.running.parse()?;
 
         let mut checked = CheckedSettings { revision, ..CheckedSettings::default() };
-        if let Some(traffic) = config.traffic.as_ref().filter(|_| self.request.logins) {
-            let shared =
-                shared_config(ReadingPurpose::InForce(revision), &config, traffic, Vec::new());
-            checked.logins = user_logins(&shared, now_unix_s());
+        if self.request.logins {
+            let only = Some(self.request.user.as_str()).filter(|it| !it.is_empty());
+            checked.logins = logins(&config, only);
         } else {
             let findings = config.warnings.iter().filter_map(finding_of).collect();
             checked.findings = shortened(findings, CHECKED_PER_CODE_MAX);

@@ -1,21 +1,17 @@
-//! The thread that hides keys in the configuration that operators see, and restores them in the
+//! The threads that hide keys in the configuration that operators see, and restore them in the
 //! changes they send.
 //!
-//! Both take an HMAC for every key, which is too long for the controller at thousands of users. The
-//! thread pauses after each job, which also limits how much work clients that never stop asking can
-//! give the controller.
-//!
-//! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
-//! therefore cannot fill the queue that changes use, and delay a change by one job at most.
+//! Both take an HMAC for every key, which is too long for the controller at thousands of users.
+//! Changes have a [lane](Lane) of their own, so no read delays them.
+
+mod lane;
 
 use super::outdated::{Kept, Surroundings};
 use super::{CertificateOrder, ProfileOrder, Review, RunningCheck, TokenPreview, token_change};
 use crate::common::audit::Caller;
-use crate::common::mailbox::{Mailbox, mailbox};
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
 use crate::daemon::api::audit::Changes;
 use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
-use crossbeam::channel::{Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::{SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
@@ -23,18 +19,12 @@ use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest, not_in_history};
 use holdfast_options::SettingName;
 use holdfast_options::daemon::user;
+use lane::Lane;
 use prost::Message;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The number of requests to show or change the configuration that may be queued for each control
-/// socket. Each of the socket's clients has at most one open request.
-const JOBS_MAX: usize = 128;
-/// The number of settings for which the thread that hides secrets in the configuration pauses one
-/// millisecond after a job. The pause is at least one millisecond.
-const SETTINGS_PER_MS: usize = 256;
 /// The subject of a conflict that is not about one entry.
 const EVERYTHING: &str = "the configuration";
 
@@ -101,6 +91,25 @@ pub enum Job {
     Certify(CertificateOrder),
 }
 
+impl Job {
+    /// Returns whether a change waits for this job of a client with these rights.
+    fn is_part_of_change(&self, access: Access) -> bool {
+        match self {
+            // Only one change has its turn at a time, and all others wait for it.
+            Self::ByToken(_, change, _) => !change.is_preview(),
+            _ if access != Access::Full => false,
+            // A command reads the entries that it is about to edit.
+            Self::Show { reply, .. } => reply.only.is_some(),
+            Self::Check(_) | Self::Profile(_) | Self::Certify(_) | Self::FindField(..) => false,
+            Self::ShowPlan(_)
+            | Self::Change(..)
+            | Self::Attempt(..)
+            | Self::Prepare(..)
+            | Self::By(..) => true,
+        }
+    }
+}
+
 /// A configuration change that is ready for the member.
 #[derive(Debug)]
 pub struct Submission {
@@ -162,45 +171,23 @@ impl Translated {
     }
 }
 
-/// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
-/// key for the digests of secrets.
-type Queued = (u64, Job, Option<SecretBytes>);
-
-/// The controller's handle to the thread that replaces secrets by digests in the configuration that
-/// operators see, and restores the secrets in their changes.
+/// The controller's handle to the threads that replace secrets by digests in the configuration that
+/// operators see, and restore the secrets in their changes.
 #[derive(Debug)]
 pub struct SecretRedactor {
-    full_queue: VecDeque<Queued>,
-    read_only_queue: VecDeque<Queued>,
-    /// Whether the thread that redacts the configuration has a job whose result has not been polled
-    /// yet.
-    is_busy: bool,
-    jobs: Sender<Queued>,
-    results: Mailbox<(u64, Translated)>,
+    changes: Lane,
+    reads: Lane,
 }
 
 impl SecretRedactor {
-    /// Starts the thread that replaces secrets in the configuration by digests.
+    /// Starts the threads that replace secrets in the configuration by digests.
     pub(super) fn start(wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let mut own = vec![0; 32];
         getrandom::fill(&mut own).map_err(io::Error::other)?;
         let own = SecretBytes::new(own);
-        let (jobs, received) = bounded(1);
-        let (report, results) = mailbox();
-        let work = move || {
-            for (request_id, job, cluster) in received {
-                let keys = DigestKeys { cluster, own: own.clone() };
-                let (result, size) = translate(job, &keys);
-                if !report.send((request_id, result)) {
-                    return;
-                }
-                wake();
-                std::thread::sleep(Duration::from_millis(1 + (size / SETTINGS_PER_MS) as u64));
-            }
-        };
-        std::thread::Builder::new().name("holdfast-digests".into()).spawn(work)?;
-        let (full_queue, read_only_queue) = (VecDeque::new(), VecDeque::new());
-        Ok(Self { full_queue, read_only_queue, is_busy: false, jobs, results })
+
+        let changes = Lane::start("holdfast-digests", own.clone(), Arc::clone(&wake))?;
+        Ok(Self { changes, reads: Lane::start("holdfast-reads", own, wake)? })
     }
 
     /// Queues a job for the thread that hides and restores secrets in the configuration, with the
@@ -216,38 +203,19 @@ impl SecretRedactor {
         secret: Option<&SecretBytes>,
         access_of: impl Fn(u64) -> Option<Access>,
     ) -> bool {
-        let queue = match access_of(request_id) {
-            Some(Access::Full) => &mut self.full_queue,
-            // Only one change has its turn at a time, and all others wait for it.
-            Some(_) if matches!(&job, Job::ByToken(_, it, _) if !it.is_preview()) => {
-                &mut self.full_queue
-            }
-            Some(Access::ReadOnly | Access::Web) => &mut self.read_only_queue,
-            None => return true,
-        };
-        queue.retain(|(id, ..)| access_of(*id).is_some());
-        if queue.len() >= JOBS_MAX {
-            return false;
-        }
-        queue.push_back((request_id, job, secret.cloned()));
-        if !self.is_busy {
-            self.start_next();
-        }
-        true
+        let Some(access) = access_of(request_id) else { return true };
+        let is_change = job.is_part_of_change(access);
+
+        let lane = if is_change { &mut self.changes } else { &mut self.reads };
+        let is_urgent = is_change || access == Access::Full;
+        lane.submit((request_id, job, secret.cloned()), is_urgent, |id| access_of(id).is_some())
     }
 
     /// Returns the next result of the thread that hides and restores secrets, such as a redacted
     /// configuration, with the ID of the operator's request that it answers.
     #[must_use]
     pub fn poll(&mut self) -> Option<(u64, Translated)> {
-        let result = self.results.take()?;
-        self.start_next();
-        Some(result)
-    }
-
-    fn start_next(&mut self) {
-        let next = self.full_queue.pop_front().or_else(|| self.read_only_queue.pop_front());
-        self.is_busy = next.is_some_and(|job| self.jobs.try_send(job).is_ok());
+        self.changes.poll().or_else(|| self.reads.poll())
     }
 }
 
@@ -457,6 +425,7 @@ fn prepare(
 
 #[cfg(test)]
 mod tests {
+    use super::lane::JOBS_MAX;
     use super::*;
     use crossbeam::channel::unbounded;
     use holdfast_cluster::{
@@ -479,16 +448,39 @@ mod tests {
         let mut translator = SecretRedactor::start(Arc::new(wake)).unwrap();
         let refused = requests.filter(|&newest| {
             let access = |id| if id == ROOT { Access::Full } else { Access::ReadOnly };
-            let job = Job::Change(api::ChangeSettings::default(), Arc::default());
-            !translator.submit(newest, job, None, |id| is_open(id, newest).then(|| access(id)))
+            !translator.submit(newest, check(), None, |id| is_open(id, newest).then(|| access(id)))
         });
         let refused = refused.collect();
         let results = woken.iter().take(count).map(|()| translator.poll().unwrap().0);
         (refused, results.collect())
     }
 
+    fn check() -> Job {
+        let running = super::super::Running { settings: Arc::default(), reader: None };
+        Job::Check(RunningCheck { request: api::CheckSettings::default(), running })
+    }
+
     #[test]
-    fn configuration_change_goes_before_a_full_queue_of_read_only_requests() {
+    fn change_is_answered_while_the_thread_for_reads_is_busy() {
+        let ((wake, woken), (_release, released)) = (unbounded(), unbounded::<()>());
+        let wake = move || {
+            wake.send(()).unwrap_or_default();
+            if std::thread::current().name() == Some("holdfast-reads") {
+                released.recv().unwrap_or_default();
+            }
+        };
+        let mut translator = SecretRedactor::start(Arc::new(wake)).unwrap();
+        let change = Job::Change(api::ChangeSettings::default(), Arc::default());
+
+        for (id, job) in [(1, check()), (2, change)] {
+            assert!(translator.submit(id, job, None, |_| Some(Access::Full)));
+            woken.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+            assert_eq!(translator.poll().unwrap().0, id);
+        }
+    }
+
+    #[test]
+    fn operators_request_goes_before_a_full_queue_of_read_only_requests() {
         let last = JOBS_MAX as u64 + 1;
         let (refused, results) = run((0..=last).chain([ROOT]), |_, _| true, 3);
         assert_eq!((refused, results), (vec![last], vec![0, ROOT, 1]));

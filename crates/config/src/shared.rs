@@ -67,6 +67,7 @@ fn lists() -> impl Iterator<Item = &'static Section> {
 }
 
 /// A configuration file, split into the member's own sections and the cluster-wide settings.
+#[derive(Clone)]
 pub struct Document {
     directory: PathBuf,
     /// The shard whose configuration is built from this file.

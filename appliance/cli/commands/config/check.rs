@@ -22,7 +22,7 @@ const FINDINGS_SHOWN: usize = 100;
 
 /// Reports the faults and warnings of the running configuration.
 pub(super) fn running(socket: &Path) -> Outcome {
-    let checked = check_running(socket, false)?;
+    let checked = check_running(socket, holdfast_api::CheckSettings::default())?;
     let revision = checked.revision;
     let (faults, warnings): (Vec<&Finding>, Vec<&Finding>) =
         checked.findings.iter().partition(|it| it.is_hazard());

@@ -55,7 +55,7 @@ impl UserRow {
 }
 
 pub(super) fn show(socket: &Path, entry: &Entry) -> Outcome {
-    let row = UserRow::new(entry, logins(socket).remove(entry.name()));
+    let row = UserRow::new(entry, logins_of(socket, entry.name()).remove(entry.name()));
     let state = format!("State: {}", row.state);
     let connection = escape(&format!("Connection: {}", row.connection()));
 
@@ -96,7 +96,13 @@ fn table(rows: &[UserRow], width: Width) -> String {
 
 /// Returns each local user's state and connections. The map is empty if the daemon cannot tell.
 pub(super) fn logins(socket: &Path) -> BTreeMap<String, UserLogin> {
-    let logins = check_running(socket, true).map(|it| it.logins).unwrap_or_default();
+    logins_of(socket, "")
+}
+
+/// Does the same for one user, or for all if the name is empty.
+fn logins_of(socket: &Path, user: &str) -> BTreeMap<String, UserLogin> {
+    let request = holdfast_api::CheckSettings { logins: true, user: user.to_owned() };
+    let logins = check_running(socket, request).map(|it| it.logins).unwrap_or_default();
     logins.into_iter().map(|it| (it.user.clone(), it)).collect()
 }
 
@@ -106,7 +112,7 @@ pub(in crate::cli) fn other_connection(
     name: &str,
     connection: &str,
 ) -> Option<String> {
-    let logins = logins(socket);
+    let logins = logins_of(socket, name);
     let actual = &logins.get(&spelling(logins.keys().map(String::as_str), name)?)?.connections;
     let first = actual.first().filter(|_| actual.iter().all(|it| it != connection))?;
     Some(format!(

@@ -133,6 +133,9 @@ pub struct CheckSettings {
     /// Whether to return the local users' connections instead of the findings.
     #[prost(bool, tag = "1")]
     pub logins: bool,
+    /// The only user whose connections are returned; empty for all users.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
 }
 /// The result of checking the running configuration.
 #[derive(Eq)]

@@ -28,7 +28,7 @@ const FEW_SETTINGS: usize = 512;
 
 /// An incremental parser for successive revisions of the cluster-wide configuration. It holds the
 /// member-local sections and the last parse result, whose unchanged entries it reuses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Reader {
     document: Document,
     last: Option<(SettingMap, Arc<Config>)>,

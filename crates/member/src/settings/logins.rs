@@ -1,22 +1,30 @@
 //! Finds the connections that local users get at their next login.
 
-use crate::SharedConfig;
+use crate::Connection;
 use holdfast_api::UserLogin;
-use holdfast_ike::{AccessPolicy, RemoteAuth};
+use holdfast_eap::Account;
+use holdfast_ike::{AccessPolicy, Groups, RemoteAuth};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Returns each local user's state at this Unix time, and the connections of the next login.
+/// Returns the state of each of these local users at a Unix time, and the connections of the next
+/// login. `commons` are the gateway's addresses.
 #[must_use]
-pub fn user_logins(config: &SharedConfig, unix_s: u64) -> Vec<UserLogin> {
-    let eap = config.connections.iter().filter(|it| matches!(it.remote_auth, RemoteAuth::Eap(_)));
-    let connections = eap.map(|it| it.ike.clone()).collect();
-    let policy = AccessPolicy::new(connections, config.users.clone())
-        .with_groups(Arc::clone(&config.groups))
+pub fn user_logins(
+    connections: &[Connection],
+    users: BTreeMap<String, Account>,
+    groups: &Arc<Groups>,
+    commons: &[IpAddr],
+    unix_s: u64,
+) -> Vec<UserLogin> {
+    let eap = connections.iter().filter(|it| matches!(it.remote_auth, RemoteAuth::Eap(_)));
+    let users = Arc::new(users);
+    let policy = AccessPolicy::new(eap.map(|it| it.ike.clone()).collect(), Arc::clone(&users))
+        .with_groups(Arc::clone(groups))
         .at_time(unix_s);
 
-    let commons: Vec<_> = config.addresses.iter().flat_map(|it| it.commons()).collect();
-    logins_of(&policy, config.users.keys(), &commons)
+    logins_of(&policy, users.keys(), commons)
 }
 
 pub(super) fn logins_of<'a>(
