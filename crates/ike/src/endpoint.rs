@@ -63,6 +63,8 @@ pub struct Ike {
     /// The number of public-key operations that the IKE endpoint has handed to its caller to run,
     /// and whose results have not come back.
     running_jobs: usize,
+    /// Whether a rekey gets the next public-key operation if a login waits too.
+    is_turn_of_rekeys: bool,
     ready: VecDeque<Ready>,
     last_ready_id: u64,
 }
@@ -114,6 +116,7 @@ impl Ike {
             sas: SaTable::new(),
             initiator: Initiator::default(),
             running_jobs: 0,
+            is_turn_of_rekeys: false,
             ready: VecDeque::new(),
             last_ready_id: 0,
         }
@@ -173,7 +176,7 @@ impl Ike {
     /// and datagrams, an event, or a public-key job for a rekey or an initiation.
     #[must_use]
     pub fn has_output(&self) -> bool {
-        let has_jobs = !self.initiator.jobs.is_empty() || !self.out.rekey_jobs.queued.is_empty();
+        let has_jobs = !self.initiator.jobs.is_empty() || self.out.rekey_jobs.has_queued();
         let may_start_job = has_jobs && self.running_jobs < crate::Job::RUNNING_MAX;
         !self.ready.is_empty() || !self.out.outcomes.is_empty() || may_start_job
     }
@@ -225,6 +228,10 @@ impl Ike {
                 self.responder.half_open.begin(now, spi_r, init, work);
             }
             return;
+        }
+        if let Some((ike, earlier)) = self.out.rekey_jobs.overtaken_by(&header) {
+            self.resume_rekey(now, ike, earlier.run());
+            self.flush(now);
         }
         let own = header.own_spi();
         let Ok(outer) = Payloads::parse(first, &datagram.payload, HEADER_LEN) else {

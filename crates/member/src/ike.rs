@@ -170,7 +170,10 @@ impl Member {
     fn on_rekey_job_done(&mut self, now: Nanos, result: JobResult) {
         let source = result.datagram().map(|it| self.ike.source_of(it));
         let has_room = source.is_none_or(|it| self.exchanges.outbox.has_room_for(it));
-        if !self.cx.is_active_owner(now) || !self.exchanges.ike_runs() || !has_room {
+        // A switchover begins no exchange, but waits for the messages that arrived before it.
+        let may_go_on = self.ike_serves()
+            || source.is_some() && self.exchanges.ike_runs() && self.succession.is_before_offer();
+        if !self.cx.is_active_owner(now) || !may_go_on || !has_room {
             return self.ike.discard_result(&result);
         }
 

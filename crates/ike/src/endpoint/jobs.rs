@@ -33,14 +33,30 @@ impl Ike {
         if self.running_jobs >= Job::RUNNING_MAX {
             return None;
         }
-        // A flood of clients must delay neither our own initiations nor the rekeys.
+        // Our own initiations are few, and a flood of clients must not delay them.
         let own = self.initiator.jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
-        let rekeys = &mut self.out.rekey_jobs.queued;
-        let (ike, ticket, work) = own
-            .or_else(|| rekeys.pop_front().map(|(ike, work)| (ike, None, Work::Rekey(work).into())))
-            .or_else(|| self.responder.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
+        let (ike, ticket, work) = own.or_else(|| {
+            let (ike, work) = self.next_peers_job()?;
+            Some((ike, None, work))
+        })?;
         self.running_jobs += 1;
         Some(Job { ike, ticket, work })
+    }
+
+    /// Lets rekeys and logins take turns, so that a wave of one does not stop the other.
+    fn next_peers_job(&mut self) -> Option<(IkeSpi, Box<Work>)> {
+        let wants_rekey = self.is_turn_of_rekeys && self.out.rekey_jobs.has_queued();
+        let login = if wants_rekey { None } else { self.responder.half_open.next_job() };
+        self.is_turn_of_rekeys = login.is_some();
+
+        let rekeys = &mut self.out.rekey_jobs;
+        login.or_else(|| rekeys.next_job().map(|(ike, work)| (ike, Work::Rekey(work).into())))
+    }
+
+    /// Returns whether a received message of an established IKE SA waits for a public-key job.
+    #[must_use]
+    pub fn has_messages_in_jobs(&self) -> bool {
+        self.out.rekey_jobs.has_messages()
     }
 
     /// Continues the exchange that waited for a public-key job. Does nothing if its half-open IKE
@@ -102,7 +118,7 @@ impl Ike {
         }
     }
 
-    fn resume_rekey(&mut self, now: Nanos, spi: IkeSpi, work: RekeyWork) {
+    pub(super) fn resume_rekey(&mut self, now: Nanos, spi: IkeSpi, work: RekeyWork) {
         if !self.out.rekey_jobs.end(spi, &work) {
             return;
         }

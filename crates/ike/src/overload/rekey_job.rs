@@ -1,27 +1,27 @@
 //! The Diffie-Hellman computations of CREATE_CHILD_SA as [jobs](super::job).
 //!
-//! A message that needs one is set aside after its decryption, before it has changed its IKE SA. It
-//! travels with the job, and is then handled as if the network had delayed it. Our own request stays
-//! queued until its public value is ready. A result is used only for the inputs that it was computed
-//! from, and an exchange that finds none computes its own.
+//! A message that needs one is set aside after its decryption, before it has changed its IKE SA, and
+//! is handled again with the result. No later message overtakes it: if one arrives, the computation is
+//! done at once. Our own request stays queued until its public value is ready. A result is used only
+//! for the inputs that it was computed from, and an exchange that finds none computes its own.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use holdfast_crypto::{Group, PrivateKey, Random, SecretBytes};
 
 use super::job::{Exchanged, cost_of};
-use crate::codec::{ExchangeType, PayloadType, Payloads};
+use crate::codec::{ExchangeType, Header, PayloadType, Payloads};
 use crate::context::SaContext;
 use crate::exchanges::message::Message;
 use crate::sa::{IkeSa, Pending, Task};
 use crate::{Datagram, IkeSpi};
 
-/// The maximum number of computations that are queued or running. Further ones are not offloaded.
-const UNDER_WAY_MAX: usize = 4_096;
+/// The maximum number of computations that are queued. Further ones are not offloaded.
+const QUEUED_MAX: usize = 4_096;
 
-/// The part of an exchange that a computation serves. An IKE SA has at most one job for each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The part of an exchange that a computation serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// The public value for our request.
     Request,
@@ -32,16 +32,19 @@ pub(crate) enum Part {
 }
 
 /// A decrypted message, with the peer's public value in it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Received {
     /// The datagram that carried the message, or its last fragment.
     datagram: Datagram,
+    message_id: u32,
+    /// Our SPI of the IKE SA that this response creates, if it does.
+    creates: Option<IkeSpi>,
     plaintext: Option<(PayloadType, Vec<u8>)>,
     public: Vec<u8>,
 }
 
 /// A computation with its inputs, and after [`Self::run`] with its results.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RekeyWork {
     part: Part,
     private: Arc<PrivateKey>,
@@ -52,6 +55,10 @@ pub(crate) struct RekeyWork {
 }
 
 impl RekeyWork {
+    const fn new(part: Part, private: Arc<PrivateKey>, received: Option<Received>) -> Self {
+        Self { part, private, received, own_public: Vec::new(), shared: None }
+    }
+
     pub(crate) fn cost(&self) -> u32 {
         cost_of(self.private.group())
     }
@@ -77,8 +84,14 @@ impl RekeyWork {
 #[derive(Debug, Default)]
 pub(crate) struct RekeyJobs {
     pub(crate) are_offloaded: bool,
-    pub(crate) queued: VecDeque<(IkeSpi, RekeyWork)>,
-    under_way: BTreeSet<(IkeSpi, Part)>,
+    /// The jobs for messages, which go before those for our requests.
+    queued: [VecDeque<(IkeSpi, RekeyWork)>; 2],
+    /// A copy of the job for each IKE SA's message that is set aside.
+    set_aside: BTreeMap<IkeSpi, RekeyWork>,
+    /// The IKE SA whose response creates each new one.
+    creators: BTreeMap<IkeSpi, IkeSpi>,
+    /// The IKE SAs whose queued request waits for its public value.
+    keying: BTreeSet<IkeSpi>,
     /// The IKE SAs whose queued request has lost its job. No retransmission would start another.
     pub(crate) interrupted: BTreeSet<IkeSpi>,
     /// The result with which an exchange is being continued.
@@ -91,9 +104,36 @@ impl RekeyJobs {
         *self = Self { are_offloaded: self.are_offloaded, ..Self::default() };
     }
 
-    /// Notes that a job has ended. Returns `false` if it was [forgotten](Self::clear).
+    pub(crate) fn has_queued(&self) -> bool {
+        self.queued.iter().any(|queue| !queue.is_empty())
+    }
+
+    pub(crate) fn next_job(&mut self) -> Option<(IkeSpi, RekeyWork)> {
+        self.queued.iter_mut().find_map(VecDeque::pop_front)
+    }
+
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.set_aside.is_empty()
+    }
+
+    fn has_room(&self) -> bool {
+        let [messages, requests] = self.queued.each_ref().map(VecDeque::len);
+        self.are_offloaded && messages + requests < QUEUED_MAX
+    }
+
+    /// Notes that a job has ended. Returns `false` if nothing waits for it any longer.
     pub(crate) fn end(&mut self, ike: IkeSpi, work: &RekeyWork) -> bool {
-        self.under_way.remove(&(ike, work.part))
+        if work.part == Part::Request {
+            return self.keying.remove(&ike);
+        }
+
+        let is_same = |it: &RekeyWork| Arc::ptr_eq(&it.private, &work.private);
+        let is_awaited = self.set_aside.get(&ike).is_some_and(is_same);
+        if is_awaited {
+            self.set_aside.remove(&ike);
+            self.creators.remove(&work.received.as_ref().and_then(|it| it.creates).unwrap_or(ike));
+        }
+        is_awaited
     }
 
     /// Notes that a job's result is not used.
@@ -103,19 +143,16 @@ impl RekeyJobs {
         }
     }
 
-    /// Queues a job, unless the IKE SA has one for this part. Returns whether it has one now.
-    fn start(
-        &mut self,
-        (ike, part): (IkeSpi, Part),
-        inputs: impl FnOnce() -> (Arc<PrivateKey>, Option<Received>),
-    ) -> bool {
-        let has_room = self.under_way.len() < UNDER_WAY_MAX;
-        if self.are_offloaded && has_room && self.under_way.insert((ike, part)) {
-            let (private, received) = inputs();
-            let work = RekeyWork { part, private, received, own_public: Vec::new(), shared: None };
-            self.queued.push_back((ike, work));
-        }
-        self.under_way.contains(&(ike, part))
+    /// Returns the job of the message that one with this header would overtake.
+    pub(crate) fn overtaken_by(&self, header: &Header) -> Option<(IkeSpi, RekeyWork)> {
+        let own = header.own_spi();
+        let ike = self.creators.get(&own).copied().unwrap_or(own);
+        let work = self.set_aside.get(&ike)?;
+
+        let is_retransmission = ike == own
+            && header.response == (work.part == Part::Response)
+            && header.message_id == work.received.as_ref()?.message_id;
+        (!is_retransmission).then(|| (ike, work.clone()))
     }
 
     fn finished(&self, part: Part) -> Option<&RekeyWork> {
@@ -183,51 +220,63 @@ impl IkeSa {
         message: Message<'_>,
         (first, content): (PayloadType, &[u8]),
     ) -> bool {
-        let part = if message.header.response { Part::Response } else { Part::Answer };
+        let Header { exchange, response, message_id, .. } = *message.header;
+        let (ike, part) = (self.local_spi, if response { Part::Response } else { Part::Answer });
         let jobs = &mut cx.out.rekey_jobs;
-        if message.header.exchange != ExchangeType::CreateChildSa || jobs.finished(part).is_some() {
+        if jobs.set_aside.contains_key(&ike) {
+            return true;
+        }
+        if exchange != ExchangeType::CreateChildSa || !jobs.has_room() || jobs.finished.is_some() {
             return false;
         }
 
         let Ok(payloads) = Payloads::parse(first, content, 0) else { return false };
         let Ok(Some(ke)) = payloads.key_exchange() else { return false };
         let Some(group) = Group::from_transform_id(ke.group) else { return false };
-        let own = match (part, self.pending()) {
-            (Part::Response, Some(Pending::RekeyIke(asked))) => Some(&asked.private),
-            (Part::Response, Some(Pending::RekeyChild(asked))) => asked.private.as_ref(),
-            _ => None,
-        };
-        if part == Part::Response && own.is_none_or(|it| it.group() != group) {
-            return false;
-        }
-
-        jobs.start((self.local_spi, part), || {
-            if part == Part::Answer {
+        let (private, creates) = match (part, self.pending()) {
+            (Part::Answer, _) => {
                 cx.sas.requests.charge(cx.now, self.source(), cost_of(group));
+                (Some(PrivateKey::generate(group, cx.random).into()), None)
             }
-            let private = own.cloned();
-            let private = private.unwrap_or_else(|| PrivateKey::generate(group, cx.random).into());
-            let (datagram, plaintext) = (message.datagram.clone(), Some((first, content.to_vec())));
-            (private, Some(Received { datagram, plaintext, public: ke.public.to_vec() }))
-        })
+            (_, Some(Pending::RekeyIke(asked))) => (Some(asked.private.clone()), Some(asked.spi)),
+            (_, Some(Pending::RekeyChild(asked))) => (asked.private.clone(), None),
+            _ => (None, None),
+        };
+        let Some(private) = private.filter(|it| it.group() == group) else { return false };
+
+        let (datagram, public) = (message.datagram.clone(), ke.public.to_vec());
+        let plaintext = Some((first, content.to_vec()));
+        let received = Received { datagram, message_id, creates, plaintext, public };
+        let work = RekeyWork::new(part, private, Some(received));
+        jobs.creators.extend(creates.map(|new| (new, ike)));
+        jobs.set_aside.insert(ike, work.clone());
+        jobs.queued[0].push_back((ike, work));
+        true
     }
 
     /// Returns whether a queued request must wait for its public value, which is then under way.
     pub(crate) fn waits_for_key(&self, cx: &mut SaContext<'_>, task: Task) -> bool {
+        let connection = || cx.settings.connection(self.authenticated.connection());
         let group = match task {
-            Task::RekeyIke => Some(self.suite.group),
+            // After a change of the connection, only the rekey itself finds the next group.
+            Task::RekeyIke => {
+                connection().filter(|it| it.allows_suite(self.suite)).map(|_| self.suite.group)
+            }
             Task::RekeyChild(old) => {
-                let connection = cx.settings.connection(self.authenticated.connection());
-                let both = connection.zip(self.children.get(&old));
+                let both = connection().zip(self.children.get(&old));
                 both.and_then(|(it, old)| it.expected_suite(Some(old), self.suite)?.group)
             }
             _ => None,
         };
+        let (ike, jobs) = (self.local_spi, &mut cx.out.rekey_jobs);
+        let Some(group) = group.filter(|_| jobs.finished(Part::Request).is_none()) else {
+            return false;
+        };
 
-        let jobs = &mut cx.out.rekey_jobs;
-        group.filter(|_| jobs.finished(Part::Request).is_none()).is_some_and(|group| {
-            let inputs = || (PrivateKey::generate(group, cx.random).into(), None);
-            jobs.start((self.local_spi, Part::Request), inputs)
-        })
+        if jobs.has_room() && jobs.keying.insert(ike) {
+            let private = PrivateKey::generate(group, cx.random).into();
+            jobs.queued[1].push_back((ike, RekeyWork::new(Part::Request, private, None)));
+        }
+        jobs.keying.contains(&ike)
     }
 }

@@ -272,3 +272,26 @@ fn simultaneous_rekeys_with_offloaded_key_exchanges_leave_one_sa() {
         assert_agreement(&mut pair);
     }
 }
+
+#[test]
+fn peers_next_message_does_not_overtake_a_response_that_waits_for_its_job() {
+    for (begin, _) in &REKEYS[..2] {
+        let mut pair = pair_with_pfs();
+        let before = rekeys(&pair);
+        begin(&mut pair);
+        run_jobs(&mut pair, 1);
+        let late = next_job(&mut pair).run();
+
+        // After the rekey of the IKE SA, this request is for an SA that the response creates.
+        let theirs = pair.client.ike().sas().find(|sa| sa.state == "established").unwrap().spi;
+        pair.client.ike().check_liveness(pair.now, theirs).unwrap();
+        pair.run_ms(100);
+        assert_eq!(rekeys(&pair), before + 1);
+        assert_eq!(pair.gateway.counters().refused(Refusal::UnknownSpi), 0);
+
+        pair.gateway.job_done(pair.now, late);
+        pair.run_ms(1_000);
+        assert_eq!(pair.gateway.counters().refused(Refusal::UnexpectedResponse), 0);
+        assert_agreement(&mut pair);
+    }
+}

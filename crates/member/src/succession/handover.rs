@@ -131,6 +131,11 @@ impl Succession {
         }
     }
 
+    /// Returns whether a switchover has begun, and may still take changes of SAs.
+    pub(crate) const fn is_before_offer(&self) -> bool {
+        matches!(self.handover, Some(Handover { phase: Phase::Promoting | Phase::Draining, .. }))
+    }
+
     /// Queues or relays an IKE frame during a switchover. Returns false if no switchover is in
     /// progress.
     ///
@@ -501,7 +506,9 @@ impl Member {
         }
         let delays = |it: &Handover| {
             now < it.until
-                && (self.targets.delays_switchover(now, it.to) || self.nat.delays_switchover(it.to))
+                && (self.targets.delays_switchover(now, it.to)
+                    || self.nat.delays_switchover(it.to)
+                    || self.ike.has_messages_in_jobs())
         };
         let awaits_flows = self.succession.handover.as_ref().is_some_and(delays);
         match self.succession.handover.as_ref().map(|handover| &handover.phase) {
