@@ -267,7 +267,7 @@ impl SettingsReader {
             wake();
         };
         let (parser, file) = startup.split();
-        let reader = (!parser.started.is_witness()).then(|| Arc::clone(&parser.reader));
+        let reader = (!parser.started.is_witness()).then(|| Arc::clone(&parser.for_reads));
         let (file_tasks, file_received) = bounded(TASKS_MAX);
         let send_findings = send.clone();
         let thread = Builder::new().name("holdfast-file".into());
@@ -332,6 +332,8 @@ impl SettingsReader {
 /// The state of the thread that parses the cluster-wide configuration.
 struct Parser {
     reader: Arc<Mutex<Reader>>,
+    /// A copy of the parser as it was after the active revision, for checks and profiles.
+    for_reads: Arc<Mutex<Reader>>,
     started: Arc<Config>,
     started_settings: SettingMap,
     connection_seeds: [u64; 2],
@@ -356,7 +358,7 @@ struct Used {
 
 /// The state of the thread that looks for edits in the member's configuration file.
 struct FileWatcher {
-    reader: Arc<Mutex<Reader>>,
+    readers: [Arc<Mutex<Reader>>; 2],
     started: Arc<Config>,
     path: PathBuf,
     seed: u64,
@@ -379,15 +381,28 @@ impl StartupState {
         let unshared = document.excess().filter(|_| in_force.is_none());
         let started = Arc::new(started);
         let known = in_force.clone().map(|settings| (settings, Arc::clone(&started)));
-        let reader = Arc::new(Mutex::new(Reader::new(document, known)));
+        let reader = Reader::new(document, known);
+        let readers = [reader.clone(), reader].map(|it| Arc::new(Mutex::new(it)));
         let file = FileWatcher {
-            reader: Arc::clone(&reader),
+            readers: readers.clone(),
             started: Arc::clone(&started),
             path,
             seed,
             in_force: in_force.clone(),
         };
-        (Parser { reader, started, started_settings, connection_seeds, unshared, in_force }, file)
+        let [reader, for_reads] = readers;
+        (
+            Parser {
+                reader,
+                for_reads,
+                started,
+                started_settings,
+                connection_seeds,
+                unshared,
+                in_force,
+            },
+            file,
+        )
     }
 }
 
@@ -441,6 +456,7 @@ impl Parser {
             let parsed = config.as_ref().ok().map(Arc::clone);
             if let (ReadingPurpose::InForce(_), Some(new)) = (purpose, &parsed) {
                 active = (settings.clone(), Arc::clone(new));
+                lock(&self.for_reads).clone_from(&lock(&self.reader));
             }
             let mut outcome =
                 read(&self, &used.config, &settings, config).and_then(|(config, later)| {
@@ -521,7 +537,7 @@ impl FileWatcher {
     ) -> Result<Findings, String> {
         let file = self.load()?;
         note(Document::save_own_sections(&self.path, &self.started.member.data_dir));
-        let at_next_start = lock(&self.reader).follow(&file.1);
+        let [at_next_start, _] = self.readers.each_ref().map(|it| lock(it).follow(&file.1));
         // The file of a witness has no shared sections, which is not a request to remove them.
         if self.started.is_witness() || file.0.is_witness() {
             return Ok(Findings { at_next_start, ..Findings::default() });

@@ -27,7 +27,7 @@ impl Running {
         let on_witness = || {
             Failure::of(FailureCode::ConfigUnavailable, WITNESS, "run the command on a full member")
         };
-        // A change must not wait for the parser, nor lose what the parser has kept for it.
+        // The next revision must not wait for this lock.
         let mut reader = lock(self.reader.as_ref().ok_or_else(on_witness)?).clone();
 
         let revision = self.settings.generation();

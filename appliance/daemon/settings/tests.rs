@@ -27,6 +27,7 @@ fn waiting(from: &str, to: &str) -> Result<Vec<String>, String> {
     let parser = Parser {
         started,
         started_settings: from.settings().clone(),
+        for_reads: Arc::new(Mutex::new(Reader::new(from.clone(), None))),
         reader: Arc::new(Mutex::new(Reader::new(from, None))),
         connection_seeds: [0; 2],
         unshared: None,
