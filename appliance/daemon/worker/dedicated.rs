@@ -78,11 +78,17 @@ impl DedicatedPort {
         if needs_idle_queues {
             drop(users.withdraw());
         }
-        if let Err(refusal) = steerer.step(&mut steering::Nic(&mut self.port)) {
-            steering::warn_of_refused_key(&self.port, &refusal);
-        }
+        self.step_steering();
         if needs_idle_queues {
             self.renew_queues(users);
+        }
+    }
+
+    fn step_steering(&mut self) {
+        if let Some(steerer) = &mut self.cleartext
+            && let Err(refusal) = steerer.step(&mut steering::Nic(&mut self.port))
+        {
+            steering::warn_of_refused_key(&self.port, &refusal);
         }
     }
 
@@ -162,7 +168,9 @@ impl DedicatedPort {
         if let Some((workers, udp_port)) = self.steering {
             self.steer_esp(workers, udp_port);
         }
+        // The queues are idle now, which saves a later pause for the key.
         self.cleartext.iter_mut().for_each(CleartextSteerer::on_reopened);
+        self.step_steering();
         self.hand_out(queues, users);
         Ok(())
     }

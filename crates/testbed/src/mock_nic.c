@@ -369,7 +369,7 @@ int rte_eth_dev_reset(uint16_t id)
 
 static const char *imitated_driver(uint16_t id)
 {
-	static const char *const names[] = { "net_bnxt", "net_ixgbe", "net_ixgbe_vf" };
+	static const char *const names[] = { "net_bnxt", "net_ice", "net_ixgbe", "net_ixgbe_vf" };
 
 	for (unsigned at = 0; at < RTE_DIM(names); at++)
 		if (quirk(id, names[at]))

@@ -46,6 +46,8 @@ pub enum Quirk {
     /// The driver is `net_ixgbe_vf`. Only registered VLANs and unicast addresses are received, and
     /// losses are not counted.
     IntelVf,
+    /// The driver is `net_ice`.
+    IntelE810,
     /// The driver is `net_bnxt`.
     Broadcom,
     /// The host of an [`Self::IntelVf`] accepts filters and ignores them.
@@ -82,6 +84,7 @@ impl Quirk {
             Self::SlowMailbox(ms) => ("slow-mailbox", ms),
             Self::Intel82599 => ("net_ixgbe", 1),
             Self::IntelVf => ("net_ixgbe_vf", 1),
+            Self::IntelE810 => ("net_ice", 1),
             Self::Broadcom => ("net_bnxt", 1),
             Self::Untrusted => ("untrusted", 1),
             Self::ShortestFrame(bytes) => ("frame-min", bytes),

@@ -4,7 +4,12 @@ use super::{Port, Started};
 use crate::error::{DpdkError, check};
 use holdfast_dpdk_sys as sys;
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::net::IpAddr;
+
+/// The drivers whose flow rules match a prefix for every protocol. i40e accepts such a rule and ignores
+/// its mask, and ixgbe and bnxt reconfigure the running port for it.
+const PREFIX_DRIVERS: [&CStr; 3] = [c"mlx5_pci", c"mlx5_auxiliary", c"net_ice"];
 
 /// The address of the driver's handle for each network that has a flow rule. Stopping the port frees
 /// the handles.
@@ -102,6 +107,12 @@ impl Port<Started> {
     /// one. Returns whether the driver accepted the rule.
     pub fn steer_network(&mut self, network: (IpAddr, u8), queue: u16) -> bool {
         self.unsteer_network(network);
+        let device = &self.state.running.device;
+        // A bond would give its rules to a returning link before that link is configured.
+        let is_bond = device.has_driver(c"net_bonding");
+        if is_bond || !PREFIX_DRIVERS.iter().any(|name| device.has_driver(name)) {
+            return false;
+        }
 
         let (address, length) = network;
         let bits = match address {

@@ -139,7 +139,7 @@ fn test_nic_tells_a_trusted_virtual_function_from_an_untrusted_one() -> Tried {
         "advice A time for MAC filter",
         "advice A time for statistics",
         "advice A ESP: the flow rules have no effect",
-        "advice A cleartext for sites: the flow rule has no effect",
+        "advice A cleartext for sites: the NIC cannot",
         "advice A ring overflow",
         "fault B VLAN 100: frames of 42 to 1514 bytes from A are lost; allow the VLAN",
         "fault B virtual MAC: frames to a second address are lost",
@@ -169,6 +169,14 @@ fn test_nic_names_lost_sizes_lost_multicast_wrong_steering_and_a_refused_restart
         "fault B cleartext for NAT",
         "fault B restart: rte_eth_dev_start failed",
     ]);
+    Ok(())
+}
+
+#[test]
+fn test_nic_names_a_rule_for_sites_that_has_no_effect() -> Tried {
+    let quirks = [(A, Quirk::IntelE810), (A, Quirk::IgnoresFlowRules)];
+    let report = Bench::new("rules", &[], &quirks)?.run()?;
+    report.assert_has(&["advice A cleartext for sites: the flow rule has no effect"]);
     Ok(())
 }
 

@@ -60,12 +60,9 @@ impl<P: Port> Nodes<P> {
         // An entry on a worker that no longer decrypts the flow is not the only one.
         let decrypts =
             |sa: &SaRef| self.sad.peek_inbound(self.decrypted_here(context, *sa).slot).is_some();
-        match sa.filter(|sa| is_known && decrypts(sa)) {
-            Some(sa) => {
-                let siblings = context.tables.siblings.group_of(sa);
-                self.pass_on_flow_end(context, frame, flags, siblings.iter().map(|sa| sa.worker));
-            }
-            None => self.pass_on_flow_end(context, frame, flags, 0..self.handoff.workers()),
+        let is_alone = |sa: &SaRef| context.tables.siblings.group_of(*sa).is_empty();
+        if !sa.is_some_and(|sa| is_known && decrypts(&sa) && is_alone(&sa)) {
+            self.pass_on_flow_end(context, frame, flags);
         }
     }
 
@@ -104,19 +101,13 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Gives the other `workers` a copy of a target's segment, unless traffic needs the rings.
-    fn pass_on_flow_end(
-        &mut self,
-        context: &Context<'_>,
-        frame: &P::Buf,
-        flags: u8,
-        workers: impl Iterator<Item = u32>,
-    ) {
+    /// Gives the other workers a copy of a target's segment, unless traffic needs the rings.
+    fn pass_on_flow_end(&mut self, context: &Context<'_>, frame: &P::Buf, flags: u8) {
         // A lost SYN-ACK only spoils one sample, but a lost FIN can hold up a drain for hours.
         let is_end = Closed::of(flags, Closed::ByTarget).is_some();
         let own = self.handoff.own();
 
-        for worker in workers.filter(|worker| *worker != own) {
+        for worker in (0..self.handoff.workers()).filter(|worker| *worker != own) {
             let is_full = if is_end { self.handoff.is_congested() } else { self.handoff.is_busy() };
             if !is_full && let Some(copy) = self.io.copy_of(Side::Inside, frame.bytes()) {
                 self.handoff.give(worker, Kind::FlowEnd, context.tables.generation, copy, None);

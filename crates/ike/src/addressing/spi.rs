@@ -27,6 +27,8 @@ pub(crate) struct SpiAllocator<'a> {
     sas: &'a SaTable,
     /// The worker for the outbound SA, if it is not the inbound worker's neighbour.
     outbound: Option<u32>,
+    /// Whether the outbound SA must stay on the neighbour also after a failover to other NICs.
+    is_per_cpu: bool,
 }
 
 impl<'a> SpiAllocator<'a> {
@@ -35,13 +37,14 @@ impl<'a> SpiAllocator<'a> {
         random: &'a mut Random,
         sas: &'a SaTable,
     ) -> Self {
-        Self { settings, random, sas, outbound: None }
+        Self { settings, random, sas, outbound: None, is_per_cpu: false }
     }
 
     /// Places the outbound SA on the worker that receives the packets for the peer's pool address.
     fn follow_lease(&mut self, sa: &IkeSa, connection: Option<&Connection>) {
         let leased = sa.lease.iter().find_map(|it| Destination::Host(*it).queue_bits());
-        self.outbound = leased.filter(|_| connection.is_none_or(|it| !it.per_worker));
+        self.is_per_cpu = connection.is_some_and(|it| it.per_worker);
+        self.outbound = leased.filter(|_| !self.is_per_cpu);
     }
 
     /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
@@ -164,8 +167,11 @@ impl<'a> SpiAllocator<'a> {
 
     /// Allocates an inbound SPI that equals `bits` in the positions set in `mask`.
     fn with_bits(&mut self, mask: u32, bits: u32) -> Spi {
-        let layout =
-            WorkerLayout::new(self.settings.worker_mask(), self.settings.config.steers_cleartext);
+        let workers = self.settings.worker_mask();
+        let layout = match self.is_per_cpu {
+            true => WorkerLayout::new(HASH_BITS | workers, true),
+            false => WorkerLayout::new(workers, self.settings.config.steers_cleartext),
+        };
         let mut draws = 0u32;
         loop {
             let mut drawn = self.random.next_u32() & !mask | bits & mask;

@@ -1,14 +1,14 @@
 //! The parts of the workers' tables that depend only on the connections. They are built outside the
 //! time-critical thread.
 
+use super::steering::Destinations;
 use crate::Connection;
 use crate::networks::access::rule_book;
 use crate::routing::rules::RouteRules;
 use holdfast_datapath::ConnectionNetworks;
 use holdfast_ike::Start;
 use holdfast_ipsec::{
-    AddressRange, ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, TrafficSelector,
-    mapped_selectors,
+    ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, TrafficSelector, mapped_selectors,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -34,8 +34,8 @@ pub(crate) struct ConnectionTables {
     pub(super) awaited: Arc<Spd<()>>,
     /// The addresses of pools that lie within the inside network.
     pub(super) on_link: Arc<RangeWidths>,
-    /// The first address of each range of a pool.
-    pub(super) pool_starts: Arc<BTreeSet<IpAddr>>,
+    /// The facts by which an inside NIC is steered.
+    pub(super) destinations: Arc<Destinations>,
     /// The IKE connections' access rules and prefix NAT mappings, compiled for the packet workers.
     pub(crate) rules: Arc<RuleBook>,
     /// The access rules of the previous configuration, which stay in use for a moment. Holding them
@@ -70,11 +70,10 @@ impl ConnectionTables {
             awaited.insert(Selectors { local: connection.inside_ts().into_owned(), remote }, ());
         }
         let pools = connections.iter().filter_map(|it| it.pool.as_ref());
-        let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, it)).collect();
-        let on_link = pools.values().flat_map(|it| &it.on_link).map(|range| (*range, 0));
-        let pool_starts = pools.values().flat_map(|it| &it.ranges).map(AddressRange::first);
+        let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, &it.on_link)).collect();
+        let on_link = pools.into_values().flatten().map(|range| (*range, 0));
         Self {
-            pool_starts: Arc::new(pool_starts.collect()),
+            destinations: Arc::new(Destinations::of(if workers > 1 { connections } else { &[] })),
             on_link: Arc::new(RangeWidths::new(on_link)),
             per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
             metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),

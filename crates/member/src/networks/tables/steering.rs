@@ -1,12 +1,40 @@
 //! Decides how the inside NIC can best deliver cleartext to the workers that encrypt it.
 
 use super::TablesKeeper;
+use crate::Connection;
 use crate::config::{Delivery, Traffic};
 use crate::steering::{CleartextSteering, Network, SITE_RULES_MAX};
 use holdfast_ipsec::AddressRange;
 use holdfast_packet::rss::SteerBy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+
+/// The addresses behind the peers of all connections.
+#[derive(Debug, Default)]
+pub(super) struct Destinations {
+    /// The first address and the span of each range.
+    ranges: BTreeSet<(IpAddr, u128)>,
+    has_pools: bool,
+    has_routes: bool,
+}
+
+impl Destinations {
+    pub(super) fn of(connections: &[Connection]) -> Self {
+        let ranges = connections.iter().flat_map(|it| &it.remote_ts).map(|it| it.addresses);
+        Self {
+            ranges: ranges.map(|it| (it.first(), it.span())).collect(),
+            has_pools: connections.iter().any(|it| it.pool.is_some()),
+            has_routes: connections.iter().any(|it| it.is_route_based()),
+        }
+    }
+
+    /// Returns whether a part of `range` may lead to another tunnel. Any route may be learned.
+    fn may_divide(&self, range: &AddressRange) -> bool {
+        let later = self.ranges.range((range.first(), 0)..);
+        let mut within = later.take_while(|(first, _)| range.contains(*first));
+        self.has_routes || within.any(|(_, span)| *span < range.span())
+    }
+}
 
 impl TablesKeeper {
     pub(crate) fn cleartext_steering(&self, traffic: &Traffic) -> CleartextSteering {
@@ -17,7 +45,7 @@ impl TablesKeeper {
             SteerBy::Flow
         } else if configured.has_source_nat || has_nat_targets {
             SteerBy::NatBlock
-        } else if !configured.pool_starts.is_empty() {
+        } else if configured.destinations.has_pools {
             SteerBy::Address
         } else {
             SteerBy::Flow
@@ -39,14 +67,11 @@ impl TablesKeeper {
 
         // A rule for a network that contains others' addresses would give one worker all their packets.
         let own = traffic.nat_addresses().iter().chain([&traffic.addresses.inside]);
-        let own: BTreeSet<IpAddr> = own.map(|it| IpAddr::V4(*it)).collect();
-        let contains_any = |range: &AddressRange, addresses: &BTreeSet<IpAddr>| {
-            addresses.range(range.first()..).next().is_some_and(|it| range.contains(*it))
-        };
+        let own_v6 = traffic.addresses.v6.map(|it| IpAddr::V6(it.inside));
+        let own: Vec<IpAddr> = own.map(|it| IpAddr::V4(*it)).chain(own_v6).collect();
         let is_exclusive = |range: &AddressRange| {
-            !contains_any(range, &own)
-                && !contains_any(range, &self.configured.pool_starts)
-                && !ranges.iter().any(|(other, _)| other != range && range.covers(other))
+            !own.iter().any(|it| range.contains(*it))
+                && !self.configured.destinations.may_divide(range)
         };
 
         let rule = |(range, worker): &(AddressRange, u32)| {
@@ -54,5 +79,24 @@ impl TablesKeeper {
             Some(((range.first(), length), u16::try_from(*worker).ok()?))
         };
         ranges.iter().filter(|(range, _)| is_exclusive(range)).filter_map(rule).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_ipsec::TrafficSelector;
+
+    #[test]
+    fn network_that_contains_another_connections_gets_no_rule() {
+        let [hub, branch, host] = [([10, 0, 0, 0], 8), ([10, 0, 0, 0], 24), ([10, 9, 0, 7], 32)]
+            .map(|(address, length)| TrafficSelector::prefix(address.into(), length).addresses);
+        let divides = |all: &[AddressRange], range| {
+            let ranges = all.iter().map(|it| (it.first(), it.span())).collect();
+            Destinations { ranges, ..Destinations::default() }.may_divide(&range)
+        };
+
+        assert!(divides(&[hub, branch], hub) && divides(&[hub, host], hub));
+        assert!(!divides(&[hub], hub) && !divides(&[hub, branch, host], branch));
     }
 }
