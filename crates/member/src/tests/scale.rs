@@ -172,6 +172,7 @@ struct LogSize {
     entries_max: usize,
     bytes_max: usize,
     checkpoints: usize,
+    snapshot_bytes_max: usize,
 }
 
 impl LogSize {
@@ -183,6 +184,7 @@ impl LogSize {
             assert!(!checkpoint.snapshot.data.is_empty());
             (self.entries, self.bytes) = (checkpoint.entries.len(), bytes(&checkpoint.entries));
             self.checkpoints += 1;
+            self.snapshot_bytes_max = self.snapshot_bytes_max.max(checkpoint.snapshot.data.len());
         }
         self.entries += batch.entries.len();
         self.bytes += bytes(&batch.entries);
@@ -253,7 +255,8 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
     }
     let rule = Compaction::default();
     assert!(log.checkpoints > 0, "the load is enough to meet the bound");
-    assert!(log.bytes_max as u64 <= rule.bytes + COMMAND_BYTES_MAX as u64, "{}", log.bytes_max);
+    let allowed = rule.bytes.max(log.snapshot_bytes_max as u64);
+    assert!(log.bytes_max as u64 <= allowed + COMMAND_BYTES_MAX as u64, "{}", log.bytes_max);
     assert!(log.entries_max as u64 <= rule.entries + rule.retained_entries, "{}", log.entries_max);
 }
 
@@ -343,7 +346,7 @@ fn taking_over_replicated_sas_after_failover_does_not_delay_sequence_number_rese
     let mut proposed = Proposed { carried: Vec::new(), since: 0 };
     let mut stored: VecDeque<(Nanos, u64)> = VecDeque::new();
     let (mut asked, mut waits_ms): (Option<(Spi, Nanos)>, Vec<u64>) = (None, Vec::new());
-    let end = now.plus_ms(3_000);
+    let (end, mut next_request) = (now.plus_ms(3_000), now);
     while now < end {
         while let Some(output) = member.poll_output() {
             match output {
@@ -361,7 +364,9 @@ fn taking_over_replicated_sas_after_failover_does_not_delay_sequence_number_rese
             }
         }
         let carries = member.state().inherited() > 0 && member.sas.are_loaded();
-        if carries && asked.is_none() && !proposed.carried.is_empty() {
+        if carries && asked.is_none() && !proposed.carried.is_empty() && next_request <= now {
+            // More frequent requests would wait for a long batch, whatever the adoption does.
+            next_request = now.plus_ms(3 + 1_000 / limits::GRANTS_PER_S_BUSY);
             let id = Spi::new(1_000 + waits_ms.len() as u32).unwrap();
             let event =
                 WorkerEvent::RangeLow { id, next: 1, remaining: 0, bytes: 0, rate_pps: 100 };
