@@ -49,10 +49,12 @@ impl Column {
     }
 
     fn align(self, text: &str, width: usize) -> String {
+        // `format!` panics at a width above 65535.
+        let padding = " ".repeat(width.saturating_sub(columns(text)));
         match self {
-            Self::Number(_) | Self::WideNumber(_) => format!("{text:>width$}"),
+            Self::Number(_) | Self::WideNumber(_) => padding + text,
             Self::Text(_) | Self::Prose(_) | Self::Key(_) | Self::WideText(_) => {
-                format!("{:<width$}", truncate(text, width))
+                truncate(text, width) + &padding
             }
         }
     }
@@ -222,6 +224,12 @@ mod tests {
             table(Width::Any, "x"),
             "ID  NAME     N  MORE\na   x        7  yes\nb   y     1234  no\n"
         );
+    }
+
+    #[test]
+    fn table_pads_a_cell_of_any_width() {
+        let text = table(Width::Any, &"x".repeat(70_000));
+        assert_eq!(Vec::from_iter(text.lines().map(str::len)), [70_016, 70_015, 70_014]);
     }
 
     #[test]
