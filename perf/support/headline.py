@@ -37,7 +37,9 @@ def table() -> str:
         return f"{own / 1000:.1f} Gbit/s, or {own / other:.1f} times `wireguard-go`"
 
     mix = figure("mixed", "mpps_p50", what="full mix", implementation="holdfast")
-    logins = figure("handshakes", "per_second", gateway="Holdfast three members")
+    login, charon = (
+        figure("handshakes", "cpu_us_each", gateway=it, method="RSA-2048") for it in ("Holdfast one member", "strongSwan's charon")
+    )
     return f"""\
 | Measurement | Result | Conditions |
 |---|---|---|
@@ -57,7 +59,7 @@ rekeys and logins. With headroom for a switchover, plan for half of that. |
 One AES-128-GCM tunnel with packets of 1420 bytes, without loss |
 | One TCP flow on ordinary interfaces | {tcp("")} | Two gateways and an emulated wire |
 | The same behind NAT | {tcp("yes")} | ESP travels in UDP, which Linux can send in merged frames. |
-| Tunnel setup | {round(logins, -1):,.0f} per second | PSK and Curve25519, with three members |
+| CPU time for a login | {login / 1000:.1f} ms, or {login / charon:.2f} times strongSwan's | RSA-2048 certificates and Curve25519, with one member |
 """
 
 

@@ -14,4 +14,5 @@ mod pair;
 pub use client::{AbortMethod, Client, ClientConfig, Device, Loss, Platform, RekeyRefusal};
 pub(crate) use forge::rewritten;
 pub use forge::{Inside, PayloadList, with_rewriter};
+pub use holdfast_eap::testing::Peer as EapPeer;
 pub use pair::{Committed, Network, Pair};

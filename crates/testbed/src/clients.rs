@@ -17,7 +17,7 @@
 //! a download survives the kill of the owner, and the new owner serves the client, all without
 //! reconnecting. The cluster has an `eap`, an `eap-tls` and a `radius` connection side by side.
 
-mod certificates;
+pub(crate) mod certificates;
 pub(crate) mod extra_clients;
 mod host;
 pub mod profiles;

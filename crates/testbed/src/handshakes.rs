@@ -1,5 +1,5 @@
-//! Measures the IKE handshake rate of single-member Holdfast, three-member Holdfast and
-//! strongSwan's charon, all with the same emulated peers.
+//! Measures what a login costs single-member Holdfast, three-member Holdfast and strongSwan's charon,
+//! all with the same emulated peers, which arrive at a fixed rate.
 //!
 //! ```text
 //!   swarm (one thread) == outside network == common address: one or three holdfastd, or charon
@@ -9,31 +9,35 @@
 //! The systems take turns, and each round restarts everything. charon does ESP in user space,
 //! because the kernel here does not support it.
 
+mod logins;
+
+pub use logins::Method;
+
 use crate::disk_writes::written_bytes;
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
-use crate::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
+use crate::peer::{Daemon, StrongSwan};
 use crate::process::run;
-use crate::swarm::{INNER_PREFIX, Pace, SWARM_KEY, Swarm, connection_table};
+use crate::swarm::{Pace, Population, Swarm};
 use crate::testbed::{Testbed, TestbedOptions};
 use crate::time::rounded;
 use crate::topology::{COMMON, Size};
+use logins::Logins;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The timeout for a gateway in the IKE handshake benchmark to start.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of peers that connect to warm the gateway up before the IKE handshake benchmark
 /// starts timing.
-const WARM_UP: usize = 200;
-/// The number of concurrent handshakes. It is below the thresholds at which either system demands
-/// cookies or limits a single address.
-const CONCURRENCY: usize = 24;
+const WARM_UP: usize = 100;
+/// The time for which a gateway's idle CPU usage is measured, which is no cost of a login.
+const IDLE_TIME: Duration = Duration::from_secs(1);
 const CHARON_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x03, 0x01];
-/// Clock ticks per second in `/proc/PID/stat` (fixed for user space; see `man 5 proc`).
-const TICKS_PER_S: f64 = 100.0;
 
 /// The gateway that the IKE handshake benchmark measures: Holdfast or strongSwan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -68,12 +72,16 @@ impl Gateway {
 pub struct Round {
     /// The gateway (Holdfast or strongSwan) whose IKE handshake rate was measured.
     pub gateway: Gateway,
+    /// The way in which the peers authenticated.
+    pub method: Method,
     /// The number of peers that connected during the timed part of a handshake benchmark round.
     pub peers: usize,
-    /// The number of IKE handshakes per second of wall-clock time.
+    /// The number of logins that finished in a second. It is the offered rate unless that is too high.
     pub per_second: f64,
     /// CPU time per handshake, in microseconds, summed over all members.
     pub cpu_us_each: f64,
+    /// The part of that time in the responder's controller thread, which more cores do not shorten.
+    pub controller_us_each: f64,
     /// The growth of the IKE responder's resident memory during a benchmark round, in bytes per
     /// peer.
     pub resident_octets_each: f64,
@@ -93,6 +101,10 @@ pub struct HandshakeOptions {
     pub rounds: usize,
     /// The gateways (Holdfast or strongSwan) whose IKE handshake rate is measured.
     pub gateways: Vec<Gateway>,
+    /// The methods of authentication that are measured.
+    pub methods: Vec<Method>,
+    /// The number of logins that start each second.
+    pub rate: u32,
 }
 
 /// Runs all rounds of the IKE handshake benchmark, and calls `report` with each result.
@@ -104,12 +116,16 @@ pub fn measure(
     report: &mut impl FnMut(&Round),
 ) -> Result<Vec<Round>, TestbedError> {
     let mut rounds = Vec::new();
-    for _ in 0..options.rounds {
-        for gateway in &options.gateways {
+    for method in &options.methods {
+        let dir = tempfile::tempdir().map_err(|e| TestbedError::io("create a directory", e))?;
+        let logins = Arc::new(Logins::create(*method, dir.path(), WARM_UP + options.peers)?);
+        for gateway in (0..options.rounds).flat_map(|_| &options.gateways) {
             let round = match gateway {
-                Gateway::Charon => charon(options)?,
-                Gateway::HoldfastAlone => holdfast(options, *gateway, 1)?,
-                Gateway::HoldfastThree => holdfast(options, *gateway, 3)?,
+                Gateway::Charon => charon(options, &logins)?,
+                Gateway::HoldfastAlone => holdfast(options, &logins, *gateway, 1)?,
+                // Replication costs the same with every method.
+                Gateway::HoldfastThree if *method != Method::Psk => continue,
+                Gateway::HoldfastThree => holdfast(options, &logins, *gateway, 3)?,
             };
             report(&round);
             rounds.push(round);
@@ -122,21 +138,26 @@ pub fn measure(
 #[must_use]
 pub fn csv(rounds: &[Round]) -> String {
     let mut text = String::from(
-        "gateway,peers,per_second,cpu_us_each,resident_octets_each,written_bytes_each\n",
+        "gateway,method,peers,per_second,cpu_us_each,controller_us_each,\
+         resident_octets_each,written_bytes_each\n",
     );
     for round in rounds {
         let Round {
             gateway,
+            method,
             peers,
             per_second,
             cpu_us_each,
+            controller_us_each,
             resident_octets_each,
             written_bytes_each,
         } = round;
         let _ = writeln!(
             text,
-            "{},{peers},{per_second},{cpu_us_each},{resident_octets_each},{written_bytes_each}",
-            gateway.name().replace(',', "")
+            "{},{},{peers},{per_second},{cpu_us_each},{controller_us_each},\
+             {resident_octets_each},{written_bytes_each}",
+            gateway.name().replace(',', ""),
+            method.name()
         );
     }
     text
@@ -144,6 +165,7 @@ pub fn csv(rounds: &[Round]) -> String {
 
 fn holdfast(
     options: &HandshakeOptions,
+    logins: &Arc<Logins>,
     gateway: Gateway,
     members: u8,
 ) -> Result<Round, TestbedError> {
@@ -155,7 +177,7 @@ fn holdfast(
     let settings = ClusterOptions {
         programs: options.programs.clone(),
         profile: Profile::Default,
-        connection_settings: connection_table(),
+        connection_settings: logins.holdfast_sections(),
     };
     let mut cluster = Cluster::prepare(&testbed, settings)?;
     cluster.start_all(&testbed)?;
@@ -168,23 +190,23 @@ fn holdfast(
     // Put the owner's process first.
     let answers = cluster.process_id(owner);
     processes.sort_by_key(|process| Some(*process) != answers);
-    let swarm = Swarm::join_at(&testbed.topology, Pace { concurrency: CONCURRENCY, nice: 0 })?;
-    time(gateway, swarm, &processes, options.peers)
+    time(options, logins, gateway, &testbed, &processes)
 }
 
-fn charon(options: &HandshakeOptions) -> Result<Round, TestbedError> {
+fn charon(options: &HandshakeOptions, logins: &Arc<Logins>) -> Result<Round, TestbedError> {
     let testbed = Testbed::build(&TestbedOptions {
         size: Size { members: 0, targets: 0 },
         large_file_bytes: 1 << 10,
         limit_bytes_per_s: 1 << 20,
     })?;
     let host = testbed.topology.join_outside("charon", COMMON, CHARON_MAC)?;
-    let daemon = Daemon { settings: CHARON_SETTINGS.to_owned(), ..Daemon::default() };
-    let text = charon_connection();
-    let charon = StrongSwan::start_with(&host, &testbed.dir("charon"), &text, &daemon)?;
+    let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
+    let daemon = Daemon { plugins, settings: CHARON_SETTINGS.to_owned(), ..Daemon::default() };
+    let dir = testbed.dir("charon");
+    logins.install_key(&dir)?;
+    let charon = StrongSwan::start_with(&host, &dir, &logins.swanctl_conf(), &daemon)?;
     pin(charon.process_id())?;
-    let swarm = Swarm::join_at(&testbed.topology, Pace { concurrency: CONCURRENCY, nice: 0 })?;
-    time(Gateway::Charon, swarm, &[charon.process_id()], options.peers)
+    time(options, logins, Gateway::Charon, &testbed, &[charon.process_id()])
 }
 
 /// Settings that avoid slowing charon down: no per-exchange logging, large SA tables, no cookies,
@@ -208,88 +230,78 @@ const CHARON_SETTINGS: &str = "dos_protection = no
     }
   }";
 
-fn charon_connection() -> String {
-    format!(
-        "connections {{
-  swarm {{
-    version = 2
-    local_addrs = {COMMON}
-    proposals = aes256gcm16-prfsha256-x25519
-    dpd_delay = 30s
-    unique = never
-    local {{
-      auth = psk
-      id = {GATEWAY_IDENTITY}
-    }}
-    remote {{
-      auth = psk
-    }}
-    children {{
-      swarm {{
-        local_ts = {COMMON}/32
-        remote_ts = {INNER_PREFIX}
-        esp_proposals = aes256gcm16
-      }}
-    }}
-  }}
-}}
-secrets {{
-  ike-swarm {{
-    secret = \"{SWARM_KEY}\"
-  }}
-}}
-"
-    )
-}
-
 /// Pins all threads of a process to the last CPU, away from most interrupts.
 fn pin(process: u32) -> Result<(), TestbedError> {
     let last = std::thread::available_parallelism().map_or(0, |count| count.get() - 1);
     run("taskset", &["-a", "-c", "-p", &last.to_string(), &process.to_string()]).map(drop)
 }
 
-/// Times the handshakes of `peers` peers with a gateway. The first of the gateway's `processes` is
-/// the responder.
+/// Times the logins to a gateway. The first of the gateway's `processes` is the responder.
 fn time(
+    options: &HandshakeOptions,
+    logins: &Arc<Logins>,
     gateway: Gateway,
-    mut swarm: Swarm,
+    testbed: &Testbed,
     processes: &[u32],
-    peers: usize,
 ) -> Result<Round, TestbedError> {
-    let used = || processes.iter().map(|process| cpu_s(*process)).sum::<f64>();
-    let resident = || processes.first().map_or(0.0, |process| resident_bytes(*process));
-    let written = || {
-        let bytes = processes.first().and_then(|process| written_bytes(*process).ok());
-        bytes.map_or(f64::NAN, |bytes| bytes as f64)
-    };
+    let responder = processes.first().copied().unwrap_or_default();
+    let written = || written_bytes(responder).map_or(f64::NAN, |bytes| bytes as f64);
+    let population = Population { credentials: Some(logins.clone()), ..Population::spread() };
+    let pace = Pace { concurrency: usize::MAX, nice: 0 };
+    let mut swarm = Swarm::join_observed(&testbed.topology, pace, population, |_, _| {})?;
+    swarm.grow_at(WARM_UP, options.rate)?;
 
-    swarm.grow_to(WARM_UP)?;
-    let written_before = written();
-    let (first, start, cpu, memory) = (swarm.established(), Instant::now(), used(), resident());
-    swarm.grow_to(WARM_UP + peers)?;
-    let (elapsed_s, cpu_s) = (start.elapsed().as_secs_f64(), used() - cpu);
-    let connected = swarm.established() - first;
-    let each = connected.max(1) as f64;
+    let before_idle = Usage::of(processes);
+    std::thread::sleep(IDLE_TIME);
+    let (before, memory, disk) = (Usage::of(processes), resident_bytes(responder), written());
+    swarm.grow_at(WARM_UP + options.peers, options.rate)?;
+    let after = Usage::of(processes);
+
+    let (elapsed, each) = (after.at - before.at, options.peers.max(1) as f64);
+    let idle_times = elapsed.div_duration_f64(before.at - before_idle.at);
+    let us_each = |ns: fn(&Usage) -> f64| {
+        let idle = idle_times * (ns(&before) - ns(&before_idle));
+        rounded((ns(&after) - ns(&before) - idle) / 1e3 / each)
+    };
     Ok(Round {
         gateway,
-        peers: connected,
-        per_second: rounded(each / elapsed_s),
-        cpu_us_each: rounded(cpu_s * 1e6 / each),
-        resident_octets_each: rounded((resident() - memory) / each),
-        written_bytes_each: rounded((written() - written_before) / each),
+        method: logins.method,
+        peers: options.peers,
+        per_second: rounded(each / elapsed.as_secs_f64()),
+        cpu_us_each: us_each(|it| it.all_ns),
+        controller_us_each: us_each(|it| it.controller_ns),
+        resident_octets_each: rounded((resident_bytes(responder) - memory) / each),
+        written_bytes_each: rounded((written() - disk) / each),
     })
 }
 
-/// Returns the CPU time that a process has used, in seconds.
-fn cpu_s(process: u32) -> f64 {
-    cpu_s_in(&fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default())
+/// The CPU time that a gateway has used so far.
+struct Usage {
+    at: Instant,
+    all_ns: f64,
+    controller_ns: f64,
 }
 
-fn cpu_s_in(text: &str) -> f64 {
-    // The process name may contain spaces. The third field follows its closing parenthesis.
-    let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
-    let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<u32>().ok());
-    ticks.map(f64::from).sum::<f64>() / TICKS_PER_S
+impl Usage {
+    fn of(processes: &[u32]) -> Self {
+        let threads: Vec<_> = processes.iter().map(|process| thread_times(*process)).collect();
+        let controller = threads.first().zip(processes.first()).and_then(|(it, main)| it.get(main));
+        Self {
+            at: Instant::now(),
+            all_ns: threads.iter().flat_map(BTreeMap::values).sum(),
+            controller_ns: controller.copied().unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns the nanoseconds that each thread of a process has run, by thread ID.
+fn thread_times(process: u32) -> BTreeMap<u32, f64> {
+    let read = |thread: fs::DirEntry| {
+        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        Some((thread.file_name().to_str()?.parse().ok()?, text.split(' ').next()?.parse().ok()?))
+    };
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+    threads.flatten().filter_map(read).collect()
 }
 
 fn resident_bytes(process: u32) -> f64 {
@@ -305,9 +317,8 @@ mod tests {
 
     #[test]
     fn handshake_benchmark_reads_cpu_time_and_resident_memory_from_proc() {
-        let text = "71 (a (b) c) S 1 71 71 0 -1 4194560 893 0 0 0 150 25 0 0 20 0 3 0 9 0 0";
-        assert!((cpu_s_in(text) - 1.75).abs() < 1e-9);
-        assert!(cpu_s_in("").abs() < 1e-9);
+        let usage = Usage::of(&[std::process::id()]);
+        assert!(usage.controller_ns > 0.0 && usage.all_ns >= usage.controller_ns);
         assert!(resident_bytes(std::process::id()) > 1e6);
     }
 
@@ -315,14 +326,16 @@ mod tests {
     fn handshake_benchmark_csv_rows_have_as_many_fields_as_the_header() {
         let round = Round {
             gateway: Gateway::HoldfastAlone,
+            method: Method::Psk,
             peers: 5_000,
             per_second: 2_000.5,
             cpu_us_each: 400.0,
+            controller_us_each: 200.0,
             resident_octets_each: 8_192.0,
             written_bytes_each: 4_096.0,
         };
         let text = csv(&[round]);
         let fields: Vec<usize> = text.lines().map(|line| line.split(',').count()).collect();
-        assert_eq!(fields, [6, 6]);
+        assert_eq!(fields, [8, 8]);
     }
 }

@@ -147,6 +147,12 @@ impl Peer {
     }
 }
 
+/// A source of credentials other than the swarm's pre-shared key.
+pub trait Credentials: std::fmt::Debug + Send + Sync {
+    /// Gives the peer with this index its credentials.
+    fn give(&self, index: usize, config: &mut ClientConfig);
+}
+
 /// The peers of a swarm.
 #[derive(Debug, Clone)]
 pub struct Population {
@@ -158,6 +164,8 @@ pub struct Population {
     pub is_active: bool,
     /// Whether the peers refuse every rekey that the gateway initiates.
     pub refuses_rekeys: bool,
+    /// The peers' credentials, unless they use [`SWARM_KEY`].
+    pub credentials: Option<Arc<dyn Credentials>>,
 }
 
 impl Population {
@@ -179,7 +187,8 @@ impl Population {
 
 impl Default for Population {
     fn default() -> Self {
-        Self { addresses: Vec::new(), peer: Peer::usual, is_active: false, refuses_rekeys: false }
+        let (addresses, peer) = (Vec::new(), Peer::usual);
+        Self { addresses, peer, is_active: false, refuses_rekeys: false, credentials: None }
     }
 }
 
@@ -292,6 +301,22 @@ impl Swarm {
             }
         }
         Ok(())
+    }
+
+    /// Starts `per_second` logins a second, whether or not the earlier ones have finished, and waits
+    /// until `count` peers are established.
+    ///
+    /// # Errors
+    /// Fails like [`Self::grow_to`].
+    pub fn grow_at(&mut self, count: usize, per_second: u32) -> Result<(), TestbedError> {
+        let (first, start) = (self.shared.wanted.load(Ordering::Relaxed), Instant::now());
+        for (started, wanted) in (1..).zip(first + 1..count) {
+            check_interrupt()?;
+            self.shared.wanted.store(wanted, Ordering::Relaxed);
+            let next = start + Duration::from_secs(started) / per_second;
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+        }
+        self.grow_to(count)
     }
 
     /// Lets the first `joining` emulated peers connect and the first `leaving` of them disconnect
@@ -546,7 +571,7 @@ impl Peers {
         let index = self.clients.len();
         let peer = (self.population.peer)(index);
         self.outer.push(peer.outer);
-        let mut client = client(index, peer);
+        let mut client = client(index, peer, self.population.credentials.as_deref());
         if self.population.refuses_rekeys {
             client.refuse_rekeys(REFUSAL);
         }
@@ -726,7 +751,7 @@ fn spi_of(message: &[u8]) -> Option<u64> {
     message.first_chunk().map(|spi| u64::from_be_bytes(*spi))
 }
 
-fn client(index: usize, peer: Peer) -> Client {
+fn client(index: usize, peer: Peer, credentials: Option<&dyn Credentials>) -> Client {
     let number = u32::try_from(index).unwrap_or(u32::MAX);
     let gateway: IpAddr = if peer.outer.is_ipv6() { COMMON_V6.into() } else { COMMON.into() };
     let key = SecretBytes::from(SWARM_KEY.as_bytes());
@@ -738,11 +763,13 @@ fn client(index: usize, peer: Peer) -> Client {
     config.local_ts = vec![TrafficSelector::host(peer.inner)];
     config.remote_ts = vec![peer.remote_ts];
     config.initial_contact = false;
+    credentials.into_iter().for_each(|it| it.give(index, &mut config));
     let mut seed = [0x5a; 32];
     if let Some(start) = seed.first_chunk_mut() {
         *start = number.to_be_bytes();
     }
     let mut client = Client::new(config, seed);
+    client.ike().set_clock(Nanos::ZERO, holdfast_ike::testing::certificates::UNIX_S);
     if let Some(proposal) = peer.esp_proposal {
         client.insist_on(proposal);
     }
@@ -757,7 +784,7 @@ mod tests {
     fn every_emulated_ipsec_peer_has_its_own_spi_and_inner_address() {
         let mut spis = BTreeSet::new();
         for index in 0..50 {
-            let mut client = client(index, Peer::usual(index));
+            let mut client = client(index, Peer::usual(index), None);
             client.connect(Nanos::from_ms(1));
             let ready = client.poll_ready().expect("the first request");
             spis.extend(ready.datagrams.iter().filter_map(|d| spi_of(&d.payload)));

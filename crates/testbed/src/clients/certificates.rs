@@ -92,23 +92,23 @@ pub(super) fn identity_of(
     }
 }
 
-fn fault(error: impl Display) -> TestbedError {
+pub(crate) fn fault(error: impl Display) -> TestbedError {
     TestbedError::Tool { program: "making certificates".to_owned(), detail: error.to_string() }
 }
 
-fn rsa() -> Result<KeyPair, TestbedError> {
+pub(crate) fn rsa() -> Result<KeyPair, TestbedError> {
     let key = Rsa::generate(2_048).and_then(PKey::from_rsa).map_err(fault)?;
     let pem = key.private_key_to_pem_pkcs8().map_err(fault)?;
     KeyPair::from_pem(&String::from_utf8(pem).map_err(fault)?).map_err(fault)
 }
 
-fn named(name: &str) -> CertificateParams {
+pub(crate) fn named(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters
 }
 
-fn create_ca(
+pub(crate) fn create_ca(
     dir: &Path,
     name: &str,
     key: KeyPair,
@@ -123,7 +123,7 @@ fn create_ca(
 }
 
 /// Builds subject alternative names from DNS names, e-mail addresses and IP addresses.
-fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, TestbedError> {
+pub(crate) fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, TestbedError> {
     let text = |text: &&str| {
         let value = (*text).try_into().map_err(fault)?;
         Ok(if text.contains('@') { SanType::Rfc822Name(value) } else { SanType::DnsName(value) })
