@@ -424,8 +424,9 @@ impl Parser {
             used.digests = Some((settings, digests));
         }
         let pass_on = |task| drop(file.send(task));
+        let mut previewed = None;
         for task in tasks {
-            let (purpose, settings, basis, request) = match task {
+            let (purpose, settings, mut basis, request) = match task {
                 Task::Read(purpose, settings, basis, request) => {
                     (purpose, settings, basis, request)
                 }
@@ -478,7 +479,11 @@ impl Parser {
             }
             match outcome {
                 Ok((shared, _config)) => {
+                    basis.previewed_before.clone_from(&previewed);
                     let mut prepared = basis.prepare(purpose, shared);
+                    if !matches!(purpose, ReadingPurpose::Proposal(_)) {
+                        previewed = prepared.previewed_tables();
+                    }
                     basis.appoint(&mut prepared, |comparison| {
                         let before = Parsed::new(&active.0, &active.1)?;
                         let after = Parsed::new(&settings, parsed.as_ref()?)?;

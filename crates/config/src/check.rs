@@ -326,7 +326,7 @@ fn check_initiator_options(
     offset: usize,
     problems: &Problems<'_>,
 ) {
-    let holdfast_ike::Connection { name, remote_addresses, start, .. } = &connection.ike;
+    let holdfast_ike::ConnectionOptions { name, remote_addresses, start, .. } = &*connection.ike;
     let problem = |what: String, remedy: &str| {
         problems.add(offset, format!("connection {name:?} {what}"), remedy);
     };
@@ -364,7 +364,7 @@ fn check_initiator_options(
 /// Reports connection options that prevent every peer from getting a tunnel, or that admit the
 /// wrong peer.
 fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
-    let holdfast_ike::Connection { name, start, remote_auth, .. } = &connection.ike;
+    let holdfast_ike::ConnectionOptions { name, start, remote_auth, .. } = &*connection.ike;
     let fault = |what: &str, remedy: &str| {
         problems.connection_fault(
             Check::ConnectionUnusable,
@@ -432,7 +432,7 @@ fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         metrics.entry(group(connection)).or_default().insert(connection.metric);
     }
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
-        let holdfast_ike::Connection { name, metric, .. } = &connection.ike;
+        let holdfast_ike::ConnectionOptions { name, metric, .. } = &*connection.ike;
         if *metric > 0 && metrics.get(&group(connection)).is_some_and(|all| all.len() == 1) {
             let what = format!(
                 "connection {name:?} has a metric (its priority among redundant tunnels), which has no effect \

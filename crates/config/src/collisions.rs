@@ -316,7 +316,7 @@ fn check_local_ts(
     offset: usize,
     to: &Problems<'_>,
 ) {
-    let holdfast_ike::Connection { name, local_ts, remote_ts, .. } = &connection.ike;
+    let holdfast_ike::ConnectionOptions { name, local_ts, remote_ts, .. } = &*connection.ike;
     let has_version =
         |is_v6| [local_ts, remote_ts].map(|it| it.iter().any(|it| it.is_v6() == is_v6));
     let addresses = &traffic.addresses;

@@ -104,7 +104,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     check_restrictions(&config.connections, places, problems);
     let local = LazyCell::new(|| config.groups.with_local_users());
     for (connection, offset) in config.connections.iter().zip(places) {
-        let holdfast_ike::Connection { name, admission, remote_auth, .. } = &connection.ike;
+        let holdfast_ike::ConnectionOptions { name, admission, remote_auth, .. } = &*connection.ike;
         let has_groups = !admission.groups.is_empty();
         let has_member = admission.groups.iter().any(|group| local.contains(group.as_str()));
         match remote_auth {

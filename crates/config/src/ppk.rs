@@ -102,7 +102,7 @@ mod tests {
                 assert!(
                     config.warnings.iter().any(|it| it.problem.what.contains("PPK is shorter"))
                 );
-                let ppk = config.traffic.unwrap().connections.remove(0).ike.ppk.unwrap();
+                let ppk = config.traffic.unwrap().connections[0].options().ppk.unwrap();
                 assert_eq!((ppk.key.as_bytes(), ppk.is_required), (&b"abc"[..], true));
             }
             let shown = render(document.settings()).replace("ppk =", "ppk_digest =");

@@ -77,7 +77,7 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
 /// Returns the first contradiction between a connection's NAT prefix mappings and its other
 /// options, with a suggested fix.
 fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
-    let holdfast_ike::Connection { prefix_maps: maps, remote_ts, .. } = &connection.ike;
+    let holdfast_ike::ConnectionOptions { prefix_maps: maps, remote_ts, .. } = &*connection.ike;
     if maps.is_empty() {
         return None;
     }

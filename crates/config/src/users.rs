@@ -269,7 +269,7 @@ mod tests {
             [("alice".to_owned(), Account::with_password("hush"))].into()
         );
         let way = |auth, more: &str| {
-            parse(auth, more).unwrap().traffic.unwrap().connections.remove(0).ike.remote_auth
+            parse(auth, more).unwrap().traffic.unwrap().connections[0].options().remote_auth
         };
         assert_eq!(way("psk", ALICE), RemoteAuth::Psk);
         assert_eq!(way("eap", ALICE), RemoteAuth::Eap(Offer::Passwords));
@@ -339,7 +339,7 @@ mod tests {
         let domain = |first: &str, second: &str| {
             let backup = SERVER.replace("one", "two").replace(".2", ".3");
             let config = parse("radius", &format!("{SERVER}{first}\n{backup}{second}")).ok()?;
-            Some(config.traffic?.connections.remove(0).ike.default_domain)
+            Some(config.traffic?.connections[0].options().default_domain)
         };
         let [eu, us, bad] = ["EU", "US", r"EU\"].map(|it| format!("default_domain = '{it}'"));
         assert_eq!(domain("", ""), Some(None));

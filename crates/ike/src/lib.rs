@@ -122,7 +122,9 @@ pub use policy::access::{CredentialId, ppk_credential};
 pub use policy::adaptation::{Outlook, Terms};
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
 pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
-pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
+pub use policy::config::{
+    Connection, ConnectionOptions, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique,
+};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use policy::mapped_prefixes::address_after;

@@ -10,6 +10,7 @@ pub(crate) mod busy_peer;
 pub(crate) mod child_offers;
 pub(crate) mod close_action;
 pub(crate) mod config;
+mod connection;
 pub(crate) mod credentials;
 pub(crate) mod eap_methods;
 pub(crate) mod identity;

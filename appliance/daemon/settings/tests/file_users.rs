@@ -40,7 +40,7 @@ impl Watched {
         let (directory, file) = (tempfile::tempdir().unwrap(), document(""));
         let watcher = FileWatcher {
             started: Arc::new(file.config(file.settings()).unwrap()),
-            reader: Arc::new(Mutex::new(Reader::new(file, None))),
+            readers: [file.clone(), file].map(|it| Arc::new(Mutex::new(Reader::new(it, None)))),
             path: directory.path().join("holdfast.toml"),
             seed: 0,
             in_force,

@@ -80,7 +80,7 @@ fn shows_certificate(connection: &Connection) -> bool {
         || matches!(connection.remote_auth, RemoteAuth::EapTls(_))
 }
 
-const fn is_eap(connection: &Connection) -> bool {
+fn is_eap(connection: &Connection) -> bool {
     matches!(connection.ike.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
 }
 

@@ -139,7 +139,7 @@ pub(super) fn connection(
     s.finish();
     let Interpretations { psk, others: other_keys, .. } = keys?;
     let (local_auth, remote_auth) = auth?;
-    let ike = holdfast_ike::Connection {
+    let ike = holdfast_ike::ConnectionOptions {
         name: name?.value,
         disabled,
         local_identity: local_id.map(|at| at.value),
@@ -179,7 +179,7 @@ pub(super) fn connection(
         shard,
     };
     Some(Connection {
-        ike,
+        ike: ike.into(),
         forwarding,
         replay_sync,
         limits,

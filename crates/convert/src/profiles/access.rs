@@ -315,7 +315,7 @@ pub(super) fn is_everything(range: &AddressRange) -> bool {
     range.prefix_length() == Some(0)
 }
 
-pub(super) const fn method_of(connection: &Connection) -> AuthMethod {
+pub(super) fn method_of(connection: &Connection) -> AuthMethod {
     match (connection.local_auth, &connection.remote_auth) {
         (LocalAuth::Psk, RemoteAuth::Psk) => AuthMethod::Key,
         (LocalAuth::Certificate, RemoteAuth::Certificate(_)) => AuthMethod::Certificate,

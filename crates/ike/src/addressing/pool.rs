@@ -73,11 +73,15 @@ impl Connection {
     /// Returns a copy of this connection whose `remote_ts` is exactly the leased addresses. Without
     /// a pool, `remote_ts` is unchanged.
     pub(crate) fn for_lease(&self, lease: &[IpAddr]) -> Self {
+        if self.pool.is_none() {
+            return self.clone();
+        }
+
         let hosts = lease.iter().copied().map(AddressRange::only).map(TrafficSelector::any_of);
         // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's
         // many ranges.
-        Self {
-            remote_ts: if self.pool.is_some() { hosts.collect() } else { self.remote_ts.clone() },
+        Self::from(crate::ConnectionOptions {
+            remote_ts: hosts.collect(),
             name: self.name.clone(),
             ppk: self.ppk.clone(),
             local_identity: self.local_identity.clone(),
@@ -95,8 +99,8 @@ impl Connection {
             rekey_groups: self.rekey_groups.clone(),
             remote_addresses: self.remote_addresses.clone(),
             prefix_maps: self.prefix_maps.clone(),
-            ..*self
-        }
+            ..**self
+        })
     }
 
     /// Returns the pool addresses that appear as single hosts in a peer's selectors.

@@ -208,6 +208,7 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ConnectionOptions;
     use crate::IkeConfig;
     use holdfast_ipsec::{PrefixMap, TrafficSelector};
     use std::net::{IpAddr, Ipv4Addr};
@@ -247,10 +248,12 @@ mod tests {
     #[test]
     fn backup_tunnel_may_list_its_networks_in_another_order() {
         let mut config = IkeConfig::new(Ipv4Addr::LOCALHOST, Identity::Ipv4(Ipv4Addr::LOCALHOST));
-        let tunnels = [(1, 2), (2, 1)].map(|(own, other)| Connection {
-            remote_ts: [branch(own).remote_ts, branch(other).remote_ts].concat(),
-            metric: own as u8,
-            ..branch(own)
+        let tunnels = [(1, 2), (2, 1)].map(|(own, other)| {
+            Connection::from(ConnectionOptions {
+                remote_ts: [own, other].map(|it| branch(it).options().remote_ts).concat(),
+                metric: own as u8,
+                ..branch(own).options()
+            })
         });
         (config.connections, config.workers) = (tunnels.to_vec(), 31);
         let mut ike = crate::Ike::new(config, [1; 32]);
@@ -262,9 +265,11 @@ mod tests {
     #[test]
     fn configuration_change_reindexes_only_added_removed_and_remapped_connections() {
         let host = |n| AddressRange::only(IpAddr::from([10, 0, 0, n]));
-        let partner = |n: u8, to| Connection {
-            prefix_maps: vec![PrefixMap { peer: host(0), mapped: host(to) }],
-            ..Connection::new(&format!("p{n}"), b"key"[..].into())
+        let partner = |n: u8, to| {
+            Connection::from(ConnectionOptions {
+                prefix_maps: vec![PrefixMap { peer: host(0), mapped: host(to) }],
+                ..Connection::new(&format!("p{n}"), b"key"[..].into()).options()
+            })
         };
         let before: Vec<_> = (1..100).map(|n| partner(n, n)).collect();
         let after: Vec<_> = (2..=100).map(|n| partner(n, if n == 7 { 200 } else { n })).collect();

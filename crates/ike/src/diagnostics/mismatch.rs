@@ -35,7 +35,7 @@ impl Method {
         }
     }
 
-    const fn required_by(connection: &Connection) -> Self {
+    fn required_by(connection: &Connection) -> Self {
         match connection.remote_auth {
             RemoteAuth::Psk => Self::Key,
             RemoteAuth::Certificate(_) => Self::Certificate,
@@ -94,7 +94,7 @@ impl Connection {
         }
     }
 
-    const fn has_exact_identity(&self) -> bool {
+    fn has_exact_identity(&self) -> bool {
         !matches!(self.remote_identity, None | Some(Identity::Pattern(_)))
     }
 }

@@ -426,7 +426,7 @@ impl Connection {
     }
 
     /// Returns the EAP methods for the connection's peers, or `None` if they do not use EAP.
-    pub(crate) const fn offer(&self) -> Option<Offer> {
+    pub(crate) fn offer(&self) -> Option<Offer> {
         match self.remote_auth {
             RemoteAuth::Eap(offer) => Some(offer),
             RemoteAuth::EapTls(_) => Some(Offer::Certificates),

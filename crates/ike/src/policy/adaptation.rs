@@ -295,7 +295,7 @@ impl Needs {
 
 impl Connection {
     /// Returns whether the successor of a Child SA should have extended sequence numbers.
-    pub(crate) const fn esn_after(&self, had_esn: bool) -> bool {
+    pub(crate) fn esn_after(&self, had_esn: bool) -> bool {
         match self.esn {
             EsnPolicy::Never => false,
             EsnPolicy::Allow => had_esn,

@@ -17,16 +17,16 @@ use crate::failover::counter_sync::SyncSupport;
 use crate::policy::access::{Admission, Groups, Ppk};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
+pub use crate::policy::connection::Connection;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
 pub use crate::policy::identity::Identity;
 use crate::policy::peer_address::PeerAddress;
 use crate::policy::routing::Routing;
 use crate::sa::Path;
 
-/// A connection: one entry of the Peer Authorization Database, which says who may connect, combined
-/// with the policy for its Child SAs.
+/// The options of a [`Connection`].
 #[derive(Clone, Debug)]
-pub struct Connection {
+pub struct ConnectionOptions {
     /// The name that the operator gave the IKE connection in the configuration.
     pub name: String,
     /// Whether the connection refuses its peers and is never initiated. It still selects those peers
@@ -349,7 +349,7 @@ impl Connection {
     /// follow.
     pub(crate) fn with_key(&self, key: usize) -> Self {
         let psk = self.keys().nth(key).map_or_else(|| self.psk.clone(), |(psk, _)| psk.clone());
-        Self { psk, ..self.clone() }
+        ConnectionOptions { psk, ..self.options() }.into()
     }
 
     /// Returns whether `shard` serves the connection. Other shards still match peers against the
@@ -406,7 +406,7 @@ impl Connection {
     /// Creates a connection with default settings that any peer who knows `psk` may use.
     #[must_use]
     pub fn new(name: &str, psk: SecretBytes) -> Self {
-        Self {
+        Self::from(ConnectionOptions {
             name: name.to_owned(),
             disabled: false,
             local_identity: None,
@@ -444,6 +444,6 @@ impl Connection {
             routing: None,
             shard: None,
             per_subnet_pair: false,
-        }
+        })
     }
 }

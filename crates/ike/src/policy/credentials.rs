@@ -381,14 +381,14 @@ impl Connection {
     /// Returns whether phones and laptops may use the connection. They log in with EAP, or at least
     /// ask for an address.
     #[must_use]
-    pub const fn is_for_devices(&self) -> bool {
+    pub fn is_for_devices(&self) -> bool {
         self.pool.is_some()
             || matches!(self.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
     }
 
     /// Returns whether peers authenticate with the connection's pre-shared key.
     #[must_use]
-    pub const fn peer_uses_psk(&self) -> bool {
+    pub fn peer_uses_psk(&self) -> bool {
         matches!(self.remote_auth, RemoteAuth::Psk)
     }
 

@@ -250,6 +250,7 @@ pub(crate) fn suites_of(proposal: &IkeProposal) -> Vec<IkeSuite> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ConnectionOptions;
     use holdfast_crypto::{Group, SecretBytes};
 
     fn connection(proposals: &[&str]) -> Connection {
@@ -281,9 +282,11 @@ mod tests {
     #[test]
     fn ike_suite_follows_the_connections_that_name_or_admit_the_sender() {
         let with = |group: &str| connection(&[&format!("aes256-sha256-{group}")]);
-        let at = |group, address: IpAddr| Connection {
-            remote_addresses: vec![address.into()],
-            ..with(group)
+        let at = |group, address: IpAddr| {
+            Connection::from(ConnectionOptions {
+                remote_addresses: vec![address.into()],
+                ..with(group).options()
+            })
         };
         let classes = [
             from_network(with("modp3072"), [198, 51, 100, 8], 29),
@@ -302,7 +305,10 @@ mod tests {
         for named in [
             at("ecp384", SENDER),
             from_network(with("ecp384"), [198, 51, 100, 7], 32),
-            Connection { remote_identity: Some(SENDER.into()), ..with("ecp384") },
+            Connection::from(ConnectionOptions {
+                remote_identity: Some(SENDER.into()),
+                ..with("ecp384").options()
+            }),
         ] {
             let all = [&connections[..], &[named]].concat();
             assert_eq!(chosen(&all, Group::Curve25519).group, Group::Ecp384);

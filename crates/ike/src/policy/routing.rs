@@ -62,7 +62,7 @@ impl Link {
 impl Connection {
     /// Returns whether the connection uses static routing or BGP.
     #[must_use]
-    pub const fn is_route_based(&self) -> bool {
+    pub fn is_route_based(&self) -> bool {
         self.routing.is_some()
     }
 

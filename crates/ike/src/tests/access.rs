@@ -8,6 +8,7 @@ use holdfast_ipsec::TrafficSelector;
 
 use super::logins::{Directory, Scene, alice, bob, device, laptop};
 use super::{certificates, client, config, connected, the_child, the_ike_sa};
+use crate::ConnectionOptions;
 use crate::testing::certificates::{CA, CLIENT_RSA, OTHER_CA, UNIX_S, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
@@ -22,7 +23,7 @@ pub(super) const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap
 pub(super) fn connection(description: &str) -> Connection {
     let (kind, remote_id) = description.split_once(' ').unzip();
     let kind = kind.unwrap_or(description);
-    Connection {
+    Connection::from(ConnectionOptions {
         name: description.to_owned(),
         remote_identity: remote_id.and_then(Identity::parse_remote),
         remote_auth: match kind {
@@ -32,8 +33,8 @@ pub(super) fn connection(description: &str) -> Connection {
             "radius" => RemoteAuth::Eap(Offer::Relay),
             _ => RemoteAuth::EapTls(trust(CA).unwrap()),
         },
-        ..config().connections.remove(0)
-    }
+        ..config().connections.remove(0).options()
+    })
 }
 
 fn connections(descriptions: &[&str]) -> Vec<Connection> {

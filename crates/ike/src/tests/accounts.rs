@@ -6,6 +6,7 @@ use holdfast_eap::{Account, Offer};
 use super::crowd::{Crowd, outer};
 use super::devices::{at, dual_stack, gateway, range, v6};
 use super::lease::pool;
+use crate::ConnectionOptions;
 use crate::testing::ClientConfig;
 use crate::{AddressPool, Connection, IkeConfig, Refusal, RemoteAuth};
 
@@ -57,7 +58,11 @@ fn names_that_the_holder_of_a_shared_key_invents_count_as_one_account() {
     let mut config = with_users(addresses(6));
     let users = config.connections[0].clone();
     let remote_auth = RemoteAuth::Psk;
-    config.connections.push(Connection { name: "key".to_owned(), remote_auth, ..users });
+    config.connections.push(Connection::from(ConnectionOptions {
+        name: "key".to_owned(),
+        remote_auth,
+        ..users.options()
+    }));
     let mut crowd = Crowd::new(config);
     (1..=6).for_each(|n| assert_eq!(crowd.log_in(named(&format!("n{n}"), n)).len(), 1));
     (11..=12).for_each(|n| assert_eq!(crowd.log_in(user("alice", n)).len(), 1));

@@ -7,6 +7,7 @@ use holdfast_ipsec::{Selectors, Spi, TrafficSelector};
 
 use super::crowd::{Crowd, outer};
 use super::{client, config, devices, lease};
+use crate::ConnectionOptions;
 use crate::codec::{Chain, Notify, NotifyType};
 use crate::policy::algorithm::ChildSuite;
 use crate::testing::ClientConfig;
@@ -197,11 +198,17 @@ fn peers_with_the_same_private_ip_identity_behind_different_nats_coexist() {
 
 #[test]
 fn an_inner_address_is_reserved_for_the_connection_with_the_narrowest_remote_ts() {
-    let connection = |name: &str, remote| Connection {
-        remote_ts: vec![remote],
-        remote_identity: Some(format!("{name}@example.org").parse().unwrap()),
-        psk: SecretBytes::from(name.as_bytes()),
-        ..Connection { name: name.to_owned(), ..config().connections[0].clone() }
+    let connection = |name: &str, remote| {
+        Connection::from(ConnectionOptions {
+            remote_ts: vec![remote],
+            remote_identity: Some(format!("{name}@example.org").parse().unwrap()),
+            psk: SecretBytes::from(name.as_bytes()),
+            ..Connection::from(ConnectionOptions {
+                name: name.to_owned(),
+                ..config().connections[0].options()
+            })
+            .options()
+        })
     };
     let mut both = config();
     both.connections = vec![connection("site", network(16)), connection("boss", inner(5))];
@@ -219,12 +226,12 @@ fn an_inner_address_is_reserved_for_the_connection_with_the_narrowest_remote_ts(
 }
 
 fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
-    Connection {
+    Connection::from(ConnectionOptions {
         name: name.to_owned(),
         remote_identity: Identity::parse_remote("*@example.org"),
         remote_ts: vec![remote],
-        ..config().connections.remove(0)
-    }
+        ..config().connections.remove(0).options()
+    })
 }
 
 #[test]
@@ -283,14 +290,14 @@ fn partner(n: u8, length: u8, to: Option<u8>) -> Connection {
         peer: network(length).addresses,
         mapped: TrafficSelector::prefix(Ipv4Addr::new(10, to, 0, 0), length).addresses,
     };
-    Connection {
+    Connection::from(ConnectionOptions {
         name: format!("partner{n}"),
         remote_ts: vec![network(length)],
         prefix_maps: to.map(map).into_iter().collect(),
         remote_identity: Some(format!("peer{n}@example.org").parse().unwrap()),
         psk: SecretBytes::from(&[n; 16][..]),
-        ..config().connections[0].clone()
-    }
+        ..config().connections[0].options()
+    })
 }
 
 fn connect_partner(crowd: &mut Crowd, n: u8, wanted: TrafficSelector) -> Vec<TrafficSelector> {
@@ -331,7 +338,12 @@ fn peers_inner_address_is_remapped_when_its_connection_changes_name_and_prefix_n
         Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
     connect_partner(&mut crowd, 1, inner(5));
     let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
-    let named = |name: &str, to| vec![Connection { name: name.to_owned(), ..partner(1, 16, to) }];
+    let named = |name: &str, to| {
+        vec![Connection::from(ConnectionOptions {
+            name: name.to_owned(),
+            ..partner(1, 16, to).options()
+        })]
+    };
     for (name, to) in [("a", Some(201)), ("b", None), ("c", Some(201)), ("d", Some(202))] {
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named(name, to)));
         let verdict = crowd.gateway.review(spi, &[]);
@@ -362,7 +374,8 @@ fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa(
 
 #[test]
 fn tunnels_to_one_subnet_back_each_other_up_only_if_their_prefix_nat_mappings_are_equal() {
-    let backup = |to| Connection { metric: 10, ..partner(2, 16, to) };
+    let backup =
+        |to| Connection::from(ConnectionOptions { metric: 10, ..partner(2, 16, to).options() });
     let primary = partner(1, 16, Some(201));
     let alternatives =
         [Some(201), Some(202), None].map(|to| primary.is_alternative_to(&backup(to)));
@@ -376,7 +389,10 @@ fn claim_ends_when_a_change_gives_its_address_to_another_connection() {
         let connections = vec![partner(1, 16, None)];
         let mut crowd = Crowd::new(crate::IkeConfig { connections, ..config() });
         assert_eq!(connect_partner(&mut crowd, 1, network(23)), [network(23)]);
-        let first = Connection { remote_ts: vec![remote_ts], ..partner(1, 16, None) };
+        let first = Connection::from(ConnectionOptions {
+            remote_ts: vec![remote_ts],
+            ..partner(1, 16, None).options()
+        });
         let changed = vec![first, partner(2, 24, None)];
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(changed));
         assert_eq!(connect_partner(&mut crowd, 2, inner(5)), [inner(5)]);
@@ -406,7 +422,7 @@ fn mapped_prefix_of_a_narrower_connection_is_reserved() {
 /// Returns the connection of test peer 9, with the remote addresses 10.9.0.`first` to `last`.
 fn site_at_the_pool(first: u8, last: u8) -> Connection {
     let remote_ts = vec![TrafficSelector::any_of(devices::range(first, last))];
-    Connection { remote_ts, ..partner(9, 16, None) }
+    Connection::from(ConnectionOptions { remote_ts, ..partner(9, 16, None).options() })
 }
 
 #[test]
@@ -439,7 +455,10 @@ fn narrowing_deletes_only_the_child_sas_with_nothing_left_also_after_a_rename() 
         connect_partner(&mut crowd, 1, network(23));
         crowd.ask(outer(1), TrafficSelector::host([10, 77, 9, 9].into()), false);
         assert_eq!(crowd.committed_for(outer(1)).len(), 2);
-        let narrowed = vec![Connection { name: name.to_owned(), ..partner(1, 24, None) }];
+        let narrowed = vec![Connection::from(ConnectionOptions {
+            name: name.to_owned(),
+            ..partner(1, 24, None).options()
+        })];
         crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(narrowed));
         let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
         let verdict = crowd.gateway.review(spi, &[]);

@@ -12,6 +12,7 @@ use holdfast_ipsec::{AddressRange, TrafficSelector};
 use super::crowd::{Crowd, outer};
 use super::lease::{device, leasing, pool};
 use super::{certificates, client};
+use crate::ConnectionOptions;
 use crate::testing::ClientConfig;
 use crate::testing::certificates::CLIENT;
 use crate::{AddressPool, Connection, IkeConfig, Refusal, RemoteAuth};
@@ -240,13 +241,13 @@ fn pool_address_allocation_skips_a_subnet_held_by_a_site_to_site_peer() {
         (AddressRange::V6(first.into(), (last - 1).into()), IpAddr::V6(last.into()));
     let held = TrafficSelector::any_of(held);
     let mut config = gateway(AddressPool { ranges: vec![network], ..pool() });
-    config.connections.push(Connection {
+    config.connections.push(Connection::from(ConnectionOptions {
         name: "office".to_owned(),
         psk: b"another key"[..].into(),
         remote_ts: vec![v6("fd00:9::", 64)],
         pool: None,
-        ..config.connections[0].clone()
-    });
+        ..config.connections[0].options()
+    }));
     let mut crowd = Crowd::new(config);
     let office = ClientConfig {
         psk: b"another key"[..].into(),

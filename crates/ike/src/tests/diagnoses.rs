@@ -6,6 +6,7 @@ use holdfast_eap::testing::Peer;
 use super::access::{gateway, log_in};
 use super::logins::device;
 use super::{CLIENT, client, config, psk, the_child};
+use crate::ConnectionOptions;
 use crate::codec::{Chain, Header, Notify, NotifyType};
 use crate::exchanges::init::plain_message;
 use crate::testing::{ClientConfig, Pair};
@@ -21,7 +22,10 @@ fn hub(change: impl FnOnce(&mut Connection)) -> IkeConfig {
     change(&mut config.connections[0]);
 
     let remote_auth = RemoteAuth::Eap(Offer::Passwords);
-    config.connections.push(Connection { remote_auth, ..Connection::new("people", psk()) });
+    config.connections.push(Connection::from(ConnectionOptions {
+        remote_auth,
+        ..Connection::new("people", psk()).options()
+    }));
     config
 }
 

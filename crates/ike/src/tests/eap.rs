@@ -11,6 +11,7 @@ use holdfast_eap::{
 };
 
 use super::{assert_agreement, client, config, the_ike_sa};
+use crate::ConnectionOptions;
 use crate::testing::certificates::{CA, trust};
 use crate::testing::{Client, ClientConfig, Pair};
 use crate::{
@@ -198,11 +199,11 @@ fn eap_connections_refuse_psk_clients_and_psk_connections_refuse_eap_clients() {
 #[test]
 fn an_eap_user_does_not_match_another_users_remote_id() {
     let mut config = gateway(Offer::Passwords);
-    let other = Connection {
+    let other = Connection::from(ConnectionOptions {
         name: "of somebody else".into(),
         remote_identity: Some(Identity::Fqdn("bob".into())),
-        ..config.connections[0].clone()
-    };
+        ..config.connections[0].options()
+    });
     config.connections.insert(0, other);
     let mut pair = Pair::new(config.clone(), alice(), 12);
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
@@ -369,11 +370,11 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
 /// logins.
 fn with_certificates() -> IkeConfig {
     let mut config = gateway(Offer::Passwords);
-    config.connections.push(Connection {
+    config.connections.push(Connection::from(ConnectionOptions {
         name: "laptops".into(),
         remote_auth: RemoteAuth::EapTls(trust(CA).unwrap()),
-        ..config.connections[0].clone()
-    });
+        ..config.connections[0].options()
+    }));
     config
 }
 

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use holdfast_ipsec::{Encapsulation, TrafficSelector};
 
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, psk, the_child, the_ike_sa};
+use crate::ConnectionOptions;
 use crate::addressing::nat::{Nat, nat_hash};
 use crate::codec::{Chain, ExchangeType, Notify, NotifyType};
 use crate::context::Settings;
@@ -105,10 +106,12 @@ fn gateway_fakes_no_nat_for_a_peer_that_is_behind_one() {
 
 #[test]
 fn responder_forces_udp_by_the_senders_address() {
-    let at = |name, force_udp, address: &str| Connection {
-        force_udp,
-        remote_addresses: vec![address.parse().unwrap()],
-        ..Connection::new(name, psk())
+    let at = |name, force_udp, address: &str| {
+        Connection::from(ConnectionOptions {
+            force_udp,
+            remote_addresses: vec![address.parse().unwrap()],
+            ..Connection::new(name, psk()).options()
+        })
     };
     let forced = |more: Option<Connection>| {
         let mut config = config();
@@ -127,5 +130,8 @@ fn responder_forces_udp_by_the_senders_address() {
     assert_eq!(forced(Some(at("six", true, "2001:db8::1"))), [true, false, false, false, true]);
     assert_eq!(forced(Some(dynamic.clone())), [true, false, true, true, false]);
     assert_eq!(forced(Some(limited)), [true, false, false, true, false]);
-    assert_eq!(forced(Some(Connection { disabled: true, ..dynamic })), forced(None));
+    assert_eq!(
+        forced(Some(Connection::from(ConnectionOptions { disabled: true, ..dynamic.options() }))),
+        forced(None)
+    );
 }

@@ -4,6 +4,7 @@ use holdfast_eap::testing::Peer;
 use holdfast_eap::{Account, Offer};
 
 use super::{CLIENT, GATEWAY, certificates, client, config};
+use crate::ConnectionOptions;
 use crate::testing::certificates::{CA, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{Connection, Identity, RemoteAuth};
@@ -39,11 +40,11 @@ fn eap_client_gets_the_local_id_of_another_connection_only_if_it_requests_that_i
     config.users = [("alice".to_owned(), Account::with_password("wonderland"))].into();
     config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
     let usual = config.connections[0].clone();
-    config.connections.push(Connection {
+    config.connections.push(Connection::from(ConnectionOptions {
         name: "named".to_owned(),
         local_identity: Some(name()),
-        ..usual
-    });
+        ..usual.options()
+    }));
     for asks_for in [None, None, Some(name()), Some(name())] {
         config.connections.reverse();
         let expected = asks_for.clone().unwrap_or(Identity::Ipv4(GATEWAY));

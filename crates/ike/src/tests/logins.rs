@@ -10,6 +10,7 @@ use holdfast_eap::testing::Peer;
 use holdfast_eap::{Account, Authenticator, Offer, PasswordHash, Question, Reply, User};
 
 use super::{client, config};
+use crate::ConnectionOptions;
 use crate::codec::{ExchangeType, Header};
 use crate::exchanges::eap::Stage;
 use crate::testing::certificates::{CA, GATEWAY, credential, trust};
@@ -35,14 +36,16 @@ const ORDERS: [[&str; 3]; 6] = [
 fn gateway(kinds: &[&str]) -> IkeConfig {
     let mut config = config();
     let model = config.connections.remove(0);
-    let connection = |kind: &&str| Connection {
-        name: (*kind).to_owned(),
-        remote_auth: match *kind {
-            "eap" => RemoteAuth::Eap(Offer::PasswordsOrRelay),
-            "radius" => RemoteAuth::Eap(Offer::Relay),
-            _ => RemoteAuth::EapTls(trust(CA).unwrap()),
-        },
-        ..model.clone()
+    let connection = |kind: &&str| {
+        Connection::from(ConnectionOptions {
+            name: (*kind).to_owned(),
+            remote_auth: match *kind {
+                "eap" => RemoteAuth::Eap(Offer::PasswordsOrRelay),
+                "radius" => RemoteAuth::Eap(Offer::Relay),
+                _ => RemoteAuth::EapTls(trust(CA).unwrap()),
+            },
+            ..model.options()
+        })
     };
     config.connections = kinds.iter().map(connection).collect();
     config.users = [("alice".to_owned(), Account::with_password("wonderland"))].into();

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 
 use super::auto_start::request_missing;
 use super::{CLIENT, assert_agreement, client, config, the_child, the_ike_sa};
+use crate::ConnectionOptions;
 use crate::testing::{ClientConfig, Pair};
 use crate::{Connection, IkeConfig, Link, Routing, Verdict};
 
@@ -133,7 +134,10 @@ fn narrowed_tunnel_lacks_nothing_if_it_carries_the_routes_or_the_bgp_session() {
 fn selectors_neither_claim_addresses_nor_conflict_with_a_narrower_connection() {
     let mut ours = gateway(Routing::default());
     let other = Connection::new("other", b"another key"[..].into());
-    ours.connections.push(Connection { remote_ts: networks("10.77.1.0/24"), ..other });
+    ours.connections.push(Connection::from(ConnectionOptions {
+        remote_ts: networks("10.77.1.0/24"),
+        ..other.options()
+    }));
     let agreed = [ANY, "10.77.1.0/25 10.77.2.0/24"];
     let pair = connect(ours, agreed, false, 5);
     assert_selectors(&pair, agreed);
@@ -160,7 +164,11 @@ fn tunnels_of_one_site_share_a_worker_and_a_rekey_moves_a_tunnel_that_joins_it()
 fn two_tunnels() -> Pair {
     let (mut ours, psk) = (gateway(in_site()), b"the second key"[..].into());
     ours.connections[0].liveness_s = Some(10);
-    let second = Connection { name: "second".to_owned(), psk, ..ours.connections[0].clone() };
+    let second = Connection::from(ConnectionOptions {
+        name: "second".to_owned(),
+        psk,
+        ..ours.connections[0].options()
+    });
     let mut theirs = ClientConfig::new(CLIENT, super::GATEWAY, second.psk.clone());
     (theirs.local_ts, theirs.remote_ts) = (networks(ANY), networks(ANY));
     ours.connections.push(second);

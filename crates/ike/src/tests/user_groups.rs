@@ -14,6 +14,7 @@ use super::devices::at;
 use super::early_records::without_groups;
 use super::logins::{Directory, Scene, bob, device, laptop};
 use super::{CLIENT, certificates, the_ike_sa};
+use crate::ConnectionOptions;
 use crate::testing::certificates::{CA, STAFF, STAFF_CA, UNIX_S, credential, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
@@ -27,8 +28,11 @@ use crate::{
 pub(super) fn for_groups(kind: &str, names: &[&str]) -> IkeConfig {
     let cas = trust(&[CA, STAFF_CA].concat()).unwrap();
     let for_group = |name: &&str| {
-        let mut new = Connection { name: (*name).to_owned(), ..connection(kind) };
-        new.admission.groups.extend((*name != "all").then(|| new.name.clone()));
+        let mut new = Connection::from(ConnectionOptions {
+            name: (*name).to_owned(),
+            ..connection(kind).options()
+        });
+        new.admission.groups.extend((*name != "all").then(|| (*name).to_owned()));
         if let RemoteAuth::Certificate(own) | RemoteAuth::EapTls(own) = &mut new.remote_auth {
             *own = Arc::clone(&cas);
         }
@@ -117,7 +121,7 @@ fn connection_selection_ranks_user_group_above_remote_id_pattern_but_below_exact
 #[test]
 fn first_connection_matching_a_user_group_wins_over_a_later_one_with_a_narrower_remote_id() {
     let mut config = for_groups("radius", &["quarantine", "admins"]);
-    config.connections[1].remote_identity = connection("radius *ob").remote_identity;
+    config.connections[1].remote_identity = connection("radius *ob").options().remote_identity;
     let pair = finished(by_radius(config, &["admins", "quarantine"]));
     assert_eq!(connection_of(&pair).unwrap(), "quarantine");
 }

@@ -52,6 +52,19 @@ impl Connection {
         self
     }
 
+    /// Returns whether this is an unchanged copy of `other`. Equal connections need not be copies.
+    pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
+        let Self { ike, forwarding, replay_sync, limits, allow, local_maps, source_nat, ecmp, bgp } =
+            self;
+
+        ike.is_copy_of(&other.ike)
+            && (forwarding, replay_sync, ecmp)
+                == (&other.forwarding, &other.replay_sync, &other.ecmp)
+            && (limits, allow) == (&other.limits, &other.allow)
+            && (local_maps, source_nat) == (&other.local_maps, &other.source_nat)
+            && bgp.as_ref().map(Arc::as_ptr) == other.bgp.as_ref().map(Arc::as_ptr)
+    }
+
     /// Returns the BGP options, if the connection learns its routes by BGP.
     #[must_use]
     pub fn bgp(&self) -> Option<&BgpPeering> {

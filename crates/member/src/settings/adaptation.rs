@@ -22,8 +22,13 @@ pub(super) type PreviousTerms = BTreeMap<String, Terms>;
 
 pub(super) fn previous_terms(before: &Lookups, after: &Lookups) -> PreviousTerms {
     let changed = before.connections.iter().filter_map(|old| {
+        let new = after.connection(&old.name);
+        if new.is_some_and(|new| new.is_copy_of(old)) {
+            return None;
+        }
+
         let terms = Terms::of(old);
-        let is_same = after.connection(&old.name).is_some_and(|new| Terms::of(new) == terms);
+        let is_same = new.is_some_and(|new| Terms::of(new) == terms);
         (!is_same).then(|| (old.name.clone(), terms))
     });
     changed.collect()

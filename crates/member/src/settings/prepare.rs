@@ -43,23 +43,23 @@ use std::sync::Arc;
 
 /// The tables that a member derives from its connections and users. They never change, so other
 /// threads can read them.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Lookups {
     pub(crate) connections: Vec<Connection>,
     pub(super) users: Arc<BTreeMap<String, Account>>,
     /// The services, which only previews look up here.
-    pub(super) services: ServiceMap,
-    pub(super) index: Index,
+    pub(super) services: Arc<ServiceMap>,
+    pub(super) index: Arc<Index>,
     /// The indices of the on-demand connections, which matching traffic initiates.
     on_demand: Vec<usize>,
     /// The parts of the workers' lookup tables that depend on the configured IKE connections.
     pub(crate) tables: ConnectionTables,
     /// The shards that the pinned connections require for their peers.
-    pub(crate) pins: Pins,
+    pub(crate) pins: Arc<Pins>,
     /// The connections that share their NAT ports as backup tunnels.
-    pub(crate) sites: Sites,
+    pub(crate) sites: Arc<Sites>,
     /// The pools that the owner watches, and the paths that it tests.
-    pub(crate) measurements: Plan,
+    pub(crate) measurements: Arc<Plan>,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
     /// The distinct sets of trusted CAs, each with the name of the first connection that uses it.
@@ -94,14 +94,19 @@ impl Lookups {
             trusts,
             connections: connections.to_vec(),
             users: Arc::new(users.clone()),
-            services: ServiceMap::default(),
-            index: Index::of(connections),
+            services: Arc::default(),
+            index: Arc::new(Index::of(connections)),
             on_demand: on_demand.map(|(place, _)| place).collect(),
             tables: ConnectionTables::of(connections, workers),
-            pins: Pins::of(connections),
-            sites: Sites::of(connections),
-            measurements: Plan::of(connections),
+            pins: Arc::new(Pins::of(connections)),
+            sites: Arc::new(Sites::of(connections)),
+            measurements: Arc::new(Plan::of(connections)),
         }
+    }
+
+    fn are_of(&self, connections: &[Connection]) -> bool {
+        self.connections.len() == connections.len()
+            && self.connections.iter().zip(connections).all(|(own, other)| own.is_copy_of(other))
     }
 
     /// Returns the configured IKE connection with this name.
@@ -118,7 +123,7 @@ impl Lookups {
 
     /// Returns the services.
     #[must_use]
-    pub const fn services(&self) -> &ServiceMap {
+    pub fn services(&self) -> &ServiceMap {
         &self.services
     }
 
@@ -153,7 +158,7 @@ impl MemberConfig {
             let ike = &traffic.ike;
             let lookups = Lookups::of(&ike.connections, &ike.users, traffic.workers);
             let services =
-                service_map(&traffic.services, &traffic.targets, Some(&traffic.addresses));
+                service_map(&traffic.services, &traffic.targets, Some(&traffic.addresses)).into();
             traffic.lookups = Arc::new(Lookups { services, ..lookups });
         }
         self
@@ -164,6 +169,8 @@ impl MemberConfig {
 #[derive(Debug, Clone)]
 pub struct Basis {
     in_use: Arc<Lookups>,
+    /// The tables of the latest preview, which the change that follows it needs again.
+    pub previewed_before: Option<Arc<Lookups>>,
     groups: Arc<Groups>,
     addresses: Addresses,
     inside_networks: Vec<Prefix>,
@@ -196,6 +203,14 @@ pub struct PreparedConfig {
     pub(super) parts: Option<Parts>,
     /// The check of a previewed or proposed configuration against this shard's SAs.
     pub(super) shard_check: ShardCheck,
+}
+
+impl PreparedConfig {
+    /// Returns the tables of a previewed configuration, for [`Basis::previewed_before`].
+    #[must_use]
+    pub fn previewed_tables(&self) -> Option<Arc<Lookups>> {
+        self.preview.as_ref().map(|it| Arc::clone(&it.lookups[1]))
+    }
 }
 
 /// The access policy and related data for previewing which SAs a new configuration would end.
@@ -233,6 +248,7 @@ impl Basis {
         let traffic = cx.config.traffic.as_ref()?;
         Some(Box::new(Self {
             in_use: Arc::clone(&traffic.lookups),
+            previewed_before: None,
             groups: Arc::clone(&traffic.ike.groups),
             addresses: traffic.addresses.clone(),
             inside_networks: traffic.inside_networks.clone(),
@@ -346,8 +362,15 @@ impl Basis {
 
     fn lookups(&self, shared: &SharedConfig, users: &BTreeMap<String, Account>) -> Lookups {
         let addresses = shared.addresses.as_ref().unwrap_or(&self.addresses);
-        let services = service_map(&shared.services, &shared.targets, Some(addresses));
-        Lookups { services, ..Lookups::of(&shared.connections, users, self.workers) }
+        let services = service_map(&shared.services, &shared.targets, Some(addresses)).into();
+
+        let mut known = self.previewed_before.iter().chain([&self.in_use]);
+        match known.find(|it| it.are_of(&shared.connections)) {
+            Some(same) => {
+                Lookups { services, users: Arc::new(users.clone()), ..Lookups::clone(same) }
+            }
+            None => Lookups { services, ..Lookups::of(&shared.connections, users, self.workers) },
+        }
     }
 
     fn parts(&self, shared: &mut SharedConfig) -> Parts {

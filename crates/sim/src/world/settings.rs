@@ -120,7 +120,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
             connection.admission.groups = words(groups);
         }
         let name = text("renamed", &connection.name).map(str::to_owned);
-        connection.ike.name = name.unwrap_or(connection.ike.name);
+        connection.ike.name = name.unwrap_or_else(|| connection.name.clone());
         if network != Ipv4Addr::new(10, 77, 0, 0) {
             connection.remote_ts = vec![TrafficSelector::prefix(network, length.parse().ok()?)];
         }

@@ -88,7 +88,7 @@ impl Evidence {
     /// Returns whether `connection` is restricted to a user name that RADIUS did not confirm for
     /// this peer. Such a peer is refused: a broader connection in its place would lift the
     /// restrictions that the operator meant for this name.
-    pub(super) const fn lacks_name_for(&self, connection: &Connection) -> bool {
+    pub(super) fn lacks_name_for(&self, connection: &Connection) -> bool {
         connection.remote_identity.is_some() && self.is_name_unproven()
     }
 

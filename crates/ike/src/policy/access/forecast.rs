@@ -127,7 +127,7 @@ fn compare([before, after]: &[AccessPolicy; 2]) -> [BTreeSet<&str>; 3] {
                     .or_insert_with(|| (a == b, a.key_hashes() == b.key_hashes())),
                 (a, b) => (a == b, false),
             };
-            let has_same_terms = old.has_login_terms_of(new)
+            let has_same_terms = (old.is_copy_of(new) || old.has_login_terms_of(new))
                 && before.rules().stand_ins(old) == after.rules().stand_ins(new);
             if has_same_terms && has_same_cas && !has_same_auth {
                 retrusted.insert(old.name.as_str());

@@ -217,7 +217,7 @@ impl AccessPolicy {
 }
 
 impl Connection {
-    const fn has_method_of(&self, evidence: &Evidence) -> bool {
+    fn has_method_of(&self, evidence: &Evidence) -> bool {
         matches!(
             (evidence, &self.remote_auth),
             (Evidence::Key, RemoteAuth::Psk)
