@@ -15,10 +15,10 @@ use std::process::ExitCode;
 #[command(name = "holdfast-handshakes", version)]
 struct Arguments {
     /// Connect this many peers in each round.
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 500)]
     peers: usize,
     /// Start this many logins each second.
-    #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Measure only the methods whose name contains WORD, such as "RSA" or "EAP".
     #[arg(long, value_name = "WORD")]
