@@ -283,10 +283,9 @@ impl Forecast {
         let path = [sa.path.remote.ip(), login.at.filter(|_| is_affected)?];
 
         *steps += self.search_len(identity);
-        let [from, to] = self
-            .policies
-            .each_ref()
-            .map(|it| it.unless_suspended(proof, it.next_login(proof, None, path, Some(sa.suite))));
+        let [from, to] = self.policies.each_ref().map(|it| {
+            it.unless_suspended(proof, it.rules().next_login(proof, None, path, Some(sa.suite)))
+        });
         if from.connection() == to.connection() {
             return None;
         }
@@ -468,7 +467,7 @@ impl<'a> Search<'a> {
     }
 
     fn relevant_to(&self, prospect: &Prospect) -> [Vec<&'a Connection>; 2] {
-        self.forecast.policies.each_ref().map(|policy| policy.relevant_to(prospect))
+        self.forecast.policies.each_ref().map(|policy| policy.rules().relevant_to(prospect))
     }
 
     /// Tries the logins of a peer whose device is set up for `device`, or else for any connection.
@@ -486,10 +485,12 @@ impl<'a> Search<'a> {
 
         let affordable = all.into_iter().take_while(|_| self.spend(cost));
         let results = affordable.map(|it| {
-            forecast
-                .policies
-                .each_ref()
-                .map(|own| own.unless_suspended(&prospect.proof, own.attempt(prospect, it)))
+            forecast.policies.each_ref().map(|own| {
+                own.unless_suspended(
+                    &prospect.proof,
+                    own.rules().attempt(&own.suites, prospect, it),
+                )
+            })
         });
         results.filter(|[from, _]| *from != Outcome::NeedsOtherSuite).collect()
     }

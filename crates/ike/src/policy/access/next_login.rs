@@ -14,6 +14,7 @@ use super::review::AccessPolicy;
 use super::rules::{Choice, Rules};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
+use crate::policy::ike_suites::Suites;
 use crate::sa::half_open::HalfOpen;
 use crate::{IkeSuite, address_after};
 
@@ -136,14 +137,19 @@ impl AccessPolicy {
         users: impl IntoIterator<Item = &'u str>,
         commons: &[IpAddr],
     ) -> Vec<(&'u str, Vec<String>)> {
+        let by_group = BroadByGroup::of(&self.rules());
         let mut known = BTreeMap::new();
         let of_user = |name| {
             let prospect = Prospect::local_user(name);
             let names = known.entry(self.class_of_user(name, &prospect)).or_insert_with(|| {
-                let relevant = self.relevant_to(&prospect);
+                // A connection for other groups is neither chosen nor objects to the choice.
+                let broad = by_group.open_to(self.rules().groups.of_local_user(name));
+                let rules = Rules { broad: &broad, ..self.rules() };
+
+                let relevant = rules.relevant_to(&prospect);
                 let all = attempts(&relevant, &relevant, commons).into_iter();
-                let names: BTreeSet<_> =
-                    all.filter_map(|it| self.attempt(&prospect, it).connection()).collect();
+                let outcomes = all.map(|it| rules.attempt(&self.suites, &prospect, it));
+                let names: BTreeSet<_> = outcomes.filter_map(Outcome::connection).collect();
                 names.into_iter().map(str::to_owned).collect::<Vec<_>>()
             });
             (name, names.clone())
@@ -160,20 +166,6 @@ impl AccessPolicy {
         (rules.groups.of_local_user(name), [naming.collect(), namesakes.collect()])
     }
 
-    /// Returns the connections that admit a peer's identity and its kind of credentials.
-    pub(super) fn relevant_to(&self, prospect: &Prospect) -> Vec<&Connection> {
-        let Some((identity, evidence)) = prospect.proof.proven() else { return Vec::new() };
-        let admitting = self.rules().candidates(None, identity, Some(evidence), None).into_iter();
-        admitting.map(|(_, it)| it).filter(|it| it.has_method_of(evidence)).collect()
-    }
-
-    pub(super) fn attempt(&self, prospect: &Prospect, attempt: Attempt<'_>) -> Outcome<'_> {
-        let Attempt { source, at, device } = attempt;
-        let suite = self.suites.for_peer_with(source, &device.ike_proposals);
-        let proof = prospect.proof.clone().with_ppk(device.ppk.as_ref());
-        self.next_login(&proof, prospect.groups.as_ref(), [source, at], suite)
-    }
-
     /// Turns the result of a login into a refusal if the peer is a disabled or expired user.
     pub(super) fn unless_suspended<'a>(
         &self,
@@ -181,6 +173,27 @@ impl AccessPolicy {
         outcome: Outcome<'a>,
     ) -> Outcome<'a> {
         self.rules().suspension(proof).map_or(outcome, |_| Outcome::Refused)
+    }
+}
+
+impl<'a> Rules<'a> {
+    /// Returns the connections that admit a peer's identity and its kind of credentials.
+    pub(super) fn relevant_to(&self, prospect: &Prospect) -> Vec<&'a Connection> {
+        let Some((identity, evidence)) = prospect.proof.proven() else { return Vec::new() };
+        let admitting = self.candidates(None, identity, Some(evidence), None).into_iter();
+        admitting.map(|(_, it)| it).filter(|it| it.has_method_of(evidence)).collect()
+    }
+
+    pub(super) fn attempt(
+        &self,
+        suites: &Suites,
+        prospect: &Prospect,
+        attempt: Attempt<'_>,
+    ) -> Outcome<'a> {
+        let Attempt { source, at, device } = attempt;
+        let suite = suites.for_peer_with(source, &device.ike_proposals);
+        let proof = prospect.proof.clone().with_ppk(device.ppk.as_ref());
+        self.next_login(&proof, prospect.groups.as_ref(), [source, at], suite)
     }
 
     /// Returns the result of a login from `source` at the gateway's address `at`.
@@ -190,29 +203,57 @@ impl AccessPolicy {
         groups: Option<&BTreeSet<String>>,
         [source, at]: [IpAddr; 2],
         suite: Option<IkeSuite>,
-    ) -> Outcome<'_> {
+    ) -> Outcome<'a> {
         let Some(peer @ (identity, evidence)) = proof.proven() else { return Outcome::Refused };
-        let rules = self.rules();
 
-        let mut applicant = rules.applicant([source; 2]);
+        let mut applicant = self.applicant([source; 2]);
         if let Some(mut groups) = groups.cloned() {
             if matches!(evidence, Evidence::Certificate(_) | Evidence::Tls(_)) {
-                groups.extend(rules.groups.of_certificate_names(std::slice::from_ref(identity)));
+                groups.extend(self.groups.of_certificate_names(std::slice::from_ref(identity)));
             }
             applicant.assume_groups(groups);
         }
 
         let key_mark = proof.key_fingerprint.as_ref();
-        match rules.choose_by_evidence(peer, key_mark, &applicant, at, suite).0 {
+        match self.choose_by_evidence(peer, key_mark, &applicant, at, suite).0 {
             Choice::Connection(chosen, ())
                 if !evidence.lacks_name_for(chosen)
-                    && rules.objection(proof, &applicant, chosen, Some(at)).is_none() =>
+                    && self.objection(proof, &applicant, chosen, Some(at)).is_none() =>
             {
                 Outcome::Gets(&chosen.name)
             }
             Choice::Unsuitable => Outcome::NeedsOtherSuite,
             Choice::Connection(..) | Choice::None => Outcome::Refused,
         }
+    }
+}
+
+/// The connections without an exact `remote_id`, by the groups that they require. There may be one
+/// for each of thousands of groups.
+struct BroadByGroup<'a> {
+    broad: &'a [usize],
+    /// The ranks in `broad` for each group, and under `None` those of the connections that need none.
+    ranks: BTreeMap<Option<&'a String>, Vec<usize>>,
+}
+
+impl<'a> BroadByGroup<'a> {
+    fn of(rules: &Rules<'a>) -> Self {
+        let mut ranks: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (rank, place) in rules.broad.iter().enumerate() {
+            let Some(connection) = rules.connections.get(*place) else { continue };
+            let groups = &connection.admission.groups;
+            for group in groups.iter().map(Some).chain(groups.is_empty().then_some(None)) {
+                ranks.entry(group).or_default().push(rank);
+            }
+        }
+        Self { broad: rules.broad, ranks }
+    }
+
+    /// Returns the connections whose groups admit a member of `groups`, the most specific first.
+    fn open_to(&self, groups: &'a [String]) -> Vec<usize> {
+        let keys = groups.iter().map(Some).chain([None]);
+        let ranks: BTreeSet<_> = keys.filter_map(|it| self.ranks.get(&it)).flatten().collect();
+        ranks.into_iter().filter_map(|rank| self.broad.get(*rank).copied()).collect()
     }
 }
 

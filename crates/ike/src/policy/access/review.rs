@@ -108,6 +108,7 @@ impl AccessPolicy {
         Rules {
             connections,
             index,
+            broad: &index.broad,
             users,
             user_names,
             groups,

@@ -100,7 +100,7 @@ pub(crate) struct ConnectionIndex {
     exact: BTreeMap<u64, Vec<usize>>,
     /// The indices of the connections whose `remote_id` is a pattern or absent, the most specific
     /// first.
-    broad: Vec<usize>,
+    pub(super) broad: Vec<usize>,
     /// The indices of the connections whose `remote_id` is a pattern.
     patterns: Vec<usize>,
     /// The cluster VIPs at which connections with `auth = "radius"` accept peers. `None` stands for
@@ -169,6 +169,8 @@ pub(super) type Candidate<'a> = (Breadth, &'a Connection);
 pub(crate) struct Rules<'a> {
     pub(super) connections: &'a [Connection],
     pub(super) index: &'a ConnectionIndex,
+    /// The connections of [`ConnectionIndex::broad`] that a search examines.
+    pub(super) broad: &'a [usize],
     pub(super) users: &'a BTreeMap<String, Account>,
     pub(super) user_names: &'a UserNames,
     pub(super) groups: &'a Groups,
@@ -185,6 +187,7 @@ impl Settings {
         Rules {
             connections: &self.config.connections,
             index: &self.connection_index,
+            broad: &self.connection_index.broad,
             users: &self.config.users,
             user_names: &self.user_names,
             groups: &self.config.groups,
@@ -250,7 +253,7 @@ impl<'a> Rules<'a> {
         at: Option<IpAddr>,
     ) -> Vec<Candidate<'a>> {
         let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
-        let all = exact.chain(&self.index.broad).filter_map(|place| self.candidate(*place));
+        let all = exact.chain(self.broad).filter_map(|place| self.candidate(*place));
         let narrow = all.take_while(|(breadth, _)| limit.is_none_or(|limit| *breadth < limit));
         let reached = narrow.filter(|(_, it)| at.is_none_or(|at| it.is_at(at)));
         reached.filter(|(_, it)| admits(it, identity, evidence)).collect()
@@ -258,7 +261,7 @@ impl<'a> Rules<'a> {
 
     /// Returns the number of connections that the login of `identity` examines.
     pub(super) fn search_len(&self, identity: &Identity) -> usize {
-        self.index.broad.len() + self.with_name_of(identity).count()
+        self.broad.len() + self.with_name_of(identity).count()
     }
 
     /// Returns the connections whose exact `remote_id` may be `identity`, in any Windows domain.
