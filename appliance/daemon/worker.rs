@@ -370,6 +370,11 @@ impl WorkerSet {
         self.claims.iter_mut().for_each(|claims| claims.set_owner(is_owner));
     }
 
+    /// Tells the ports' threads whether the cluster has no other member.
+    pub fn set_alone(&self, is_alone: bool) {
+        self.monitors.iter().flatten().for_each(|monitor| monitor.set_alone(is_alone));
+    }
+
     /// Returns the machine's routes if they have changed since the last call.
     pub fn take_machine_routes(&self) -> Option<Arc<holdfast_datapath::MachineRoutes>> {
         self.claims.iter().find_map(ClaimsThread::take_routes)

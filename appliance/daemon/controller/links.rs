@@ -51,6 +51,7 @@ impl Controller {
     ) {
         let links = [candidates(others, |it| &it.first), candidates(others, |it| &it.second)];
         self.parts.transport.set_members(links, retired.iter().map(|member| member.0).collect());
+        self.parts.workers.set_alone(others.is_empty());
         self.update_guardian();
     }
 

@@ -29,6 +29,8 @@ use std::time::Duration;
 const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval between a standby's queries. A takeover wakes the thread.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval on a gateway without other members, which has nobody to hand over to.
+const ALONE_POLL_INTERVAL: Duration = Duration::from_millis(STATISTICS_MS);
 
 /// The interval between two reads of the port statistics. Drivers take longer for statistics than
 /// for the link state, but only the statistics reveal a dead receive queue.
@@ -106,8 +108,15 @@ pub(super) struct PortMonitor {
     requests: RingSender<ResetScope>,
     steering: RingSender<CleartextSteering>,
     last: PortSnapshot,
-    stop: Arc<AtomicBool>,
+    flags: Arc<Flags>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// The controller's standing instructions to a port's thread.
+#[derive(Debug, Default)]
+struct Flags {
+    stop: AtomicBool,
+    is_alone: AtomicBool,
 }
 
 impl PortMonitor {
@@ -125,12 +134,11 @@ impl PortMonitor {
         state.query(clock::now());
         let last = state.snapshot.clone();
 
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
+        let flags = Arc::new(Flags::default());
+        let shared = Arc::clone(&flags);
         let thread = thread::Builder::new().name("holdfast-ports".into());
-        let thread =
-            thread.spawn(move || state.run(&stopped, &inbox, &wanted, &reports, &*wake))?;
-        Ok(Self { snapshots, requests, steering, last, stop, thread: Some(thread) })
+        let thread = thread.spawn(move || state.run(&shared, &inbox, &wanted, &reports, &*wake))?;
+        Ok(Self { snapshots, requests, steering, last, flags, thread: Some(thread) })
     }
 
     /// Takes the snapshots that arrived since the last call.
@@ -161,6 +169,11 @@ impl PortMonitor {
         let _repeated_soon = self.steering.push(wanted);
     }
 
+    /// Tells the thread whether the cluster has no other member.
+    pub(super) fn set_alone(&self, is_alone: bool) {
+        self.flags.is_alone.store(is_alone, Ordering::Relaxed);
+    }
+
     /// Makes the thread look at the lease and at its requests now.
     pub(super) fn wake(&self) {
         if let Some(thread) = &self.thread {
@@ -175,7 +188,7 @@ impl PortMonitor {
 
 impl Drop for PortMonitor {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.flags.stop.store(true, Ordering::Relaxed);
         self.wake();
         // A driver that hangs in a repair must not hold up the restart.
         if let Some(thread) = self.thread.take().filter(|_| !self.is_reopening()) {
@@ -203,6 +216,14 @@ impl<P: PortControl> MonitorState<P> {
         Self { port, snapshot, statistics_due: Nanos::ZERO, lease, owner_until: None, retry: None }
     }
 
+    const fn poll_interval(&self, is_alone: bool) -> Duration {
+        match self.owner_until {
+            _ if is_alone => ALONE_POLL_INTERVAL,
+            Some(_) => OWNER_POLL_INTERVAL,
+            None => STANDBY_POLL_INTERVAL,
+        }
+    }
+
     fn follow_lease(&mut self, now: Nanos) {
         let renewed = self.lease.valid(now).then(|| now.plus_ms(OWNER_LINGER_MS));
         let until = renewed.or(self.owner_until.filter(|until| now < *until));
@@ -223,20 +244,15 @@ impl<P: PortControl> MonitorState<P> {
 
     fn run(
         mut self,
-        stop: &AtomicBool,
+        flags: &Flags,
         requests: &RingReceiver<ResetScope>,
         steering: &RingReceiver<CleartextSteering>,
         reports: &RingSender<PortSnapshot>,
         wake: &dyn Fn(),
     ) {
         let mut reported = self.snapshot.clone();
-        while !stop.load(Ordering::Relaxed) {
-            let is_owner = self.owner_until.is_some();
-            thread::park_timeout(if is_owner {
-                OWNER_POLL_INTERVAL
-            } else {
-                STANDBY_POLL_INTERVAL
-            });
+        while !flags.stop.load(Ordering::Relaxed) {
+            thread::park_timeout(self.poll_interval(flags.is_alone.load(Ordering::Relaxed)));
             if let Some(scope) = requests.pop() {
                 self.reopen(scope);
             }
