@@ -40,6 +40,9 @@ const LIVENESS_S: u32 = 30;
 /// The longest time, in milliseconds, for which an answer vouches for the path to a peer that keeps
 /// sending. With the time that [`OneWay`] allows, it stays below a minute.
 const PATH_VALID_MS: u64 = 30_000;
+/// The milliseconds between the times at which liveness checks begin. The checks of many peers then
+/// share their log entries and the wake-ups of the caller, which cost more than a check itself.
+const CHECK_GRID_MS: u64 = 50;
 /// Milliseconds without any packet before a peer that does not answer counts as unresponsive. They
 /// span two readings of the ESP counters.
 pub(super) const QUIET_MS: u64 = 10_000;
@@ -137,7 +140,7 @@ impl Liveness {
     /// Records a new request that arrived on the path on which we send. A peer that checks the path
     /// itself need not be woken up by our checks.
     fn record_request(&mut self, now: Nanos) {
-        self.check_at = self.interval_ms.map(|ms| now.plus_ms(ms));
+        self.check_at = self.interval_ms.map(|ms| on_grid(now, ms));
     }
 
     pub(crate) const fn heard_at(&self) -> Nanos {
@@ -155,8 +158,8 @@ impl Liveness {
     /// Starts the DPD timers for an interval of `ms` milliseconds, or stops them if it is `None`.
     pub(crate) fn schedule(&mut self, now: Nanos, ms: Option<u64>) {
         (self.interval_ms, self.is_active) = (ms, false);
-        self.check_at = ms.map(|ms| now.plus_ms(ms));
-        self.traffic_check_at = ms.map(|ms| now.plus_ms(ms.min(PATH_VALID_MS)));
+        self.check_at = ms.map(|ms| on_grid(now, ms));
+        self.traffic_check_at = ms.map(|ms| on_grid(now, ms.min(PATH_VALID_MS)));
         self.path_expires_at = self.traffic_check_at.unwrap_or(now);
     }
 
@@ -214,7 +217,7 @@ impl Liveness {
     pub(crate) fn take_due(&mut self, now: Nanos, is_outstanding: bool) -> [bool; 2] {
         let is_look_due = self.traffic_check_at.is_some_and(|at| at <= now);
         if is_look_due {
-            self.traffic_check_at = self.interval_ms.map(|ms| now.plus_ms(ms.min(PATH_VALID_MS)));
+            self.traffic_check_at = self.interval_ms.map(|ms| on_grid(now, ms.min(PATH_VALID_MS)));
         }
         let is_idle_due = self.check_at.take_if(|at| *at <= now).is_some();
         let is_path_due = self.is_active && self.path_expires_at <= now;
@@ -244,6 +247,12 @@ impl Liveness {
     pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
         self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
     }
+}
+
+/// Returns the last time at which checks begin that is at most `ms` milliseconds after `now`.
+fn on_grid(now: Nanos, ms: u64) -> Nanos {
+    let due_ms = now.plus_ms(ms).ms_since(Nanos::ZERO);
+    Nanos::from_ms(due_ms - due_ms % CHECK_GRID_MS).max(now.plus_ms(1))
 }
 
 /// The times of the latest fast liveness check of a peer whose address another peer needs. The
