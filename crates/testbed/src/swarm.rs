@@ -203,9 +203,6 @@ struct Shared {
     rekeys: AtomicUsize,
     /// The peers among them that have not started their rekey.
     unstarted_rekeys: Mutex<VecDeque<usize>>,
-    /// The peers that have yet to send a DPD request.
-    unstarted_checks: Mutex<Vec<usize>>,
-    answered_checks: AtomicUsize,
     activity: Mutex<Activity>,
     /// The CPU time of the swarm's thread, in nanoseconds.
     cpu_ns: AtomicU64,
@@ -342,16 +339,6 @@ impl Swarm {
         lock(&self.shared.unstarted_rekeys).push_back(peer);
     }
 
-    /// Makes an established peer send a DPD request, without waiting.
-    pub fn start_liveness_check(&self, peer: usize) {
-        lock(&self.shared.unstarted_checks).push(peer);
-    }
-
-    /// Returns the number of those requests that the gateway has answered.
-    pub fn answered_liveness_checks(&self) -> usize {
-        self.shared.answered_checks.load(Ordering::Relaxed)
-    }
-
     /// Waits until the peers have finished their rekeys and the old SAs are deleted.
     ///
     /// # Errors
@@ -411,8 +398,6 @@ struct Peers {
     successors: HashMap<usize, Box<ChildSaParameters>>,
     /// The emulated peers that have initiated a rekey that is still in progress.
     rekeying: BTreeSet<usize>,
-    /// The emulated peers that wait for the answer to a DPD request.
-    checking: BTreeSet<usize>,
     sockets: Vec<(SocketAddr, UdpSocket)>,
     start: Instant,
     /// The time at which active peers last sent their packets.
@@ -450,7 +435,6 @@ impl Peers {
             observer,
             successors: HashMap::new(),
             rekeying: BTreeSet::new(),
-            checking: BTreeSet::new(),
             sockets,
             start: Instant::now(),
             bundled: Instant::now(),
@@ -469,7 +453,6 @@ impl Peers {
                 self.begin();
             }
             self.rekey();
-            self.check_liveness();
             // One peer leaves in each round, because the gateway limits the requests of one address.
             if !received && left < shared.leaving.load(Ordering::Relaxed) && self.leave(left) {
                 left += 1;
@@ -549,19 +532,6 @@ impl Peers {
         }
     }
 
-    fn check_liveness(&mut self) {
-        let due = std::mem::take(&mut *lock(&self.shared.unstarted_checks));
-        for index in due {
-            let now = self.now();
-            let Some(ike) = self.clients.get_mut(index).map(Client::ike) else { continue };
-            let spi = ike.sas().next().map(|sa| sa.spi);
-            if spi.is_some_and(|spi| ike.check_liveness(now, spi).is_ok()) {
-                self.checking.insert(index);
-            }
-            self.settle(index);
-        }
-    }
-
     fn now(&self) -> Nanos {
         // Start at 1, because 0 means "never".
         Nanos::from_ms(1 + u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX))
@@ -634,9 +604,6 @@ impl Peers {
             lock(&self.shared.activity).receive_ike(message);
         }
         let Some(&index) = spi_of(message).and_then(|spi| self.by_spi.get(&spi)) else { return };
-        if self.checking.remove(&index) {
-            self.shared.answered_checks.fetch_add(1, Ordering::Relaxed);
-        }
         let now = self.now();
         if let Some(client) = self.clients.get_mut(index) {
             let payload = message.to_vec();

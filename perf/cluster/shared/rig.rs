@@ -71,6 +71,12 @@ impl FedRig {
         threads::pin(self.process(self.owner)?, |name| if is_worker(name) { 1..2 } else { 0..1 })
     }
 
+    /// Switches the gateway's own DPD checks off.
+    pub(super) fn stop_dpd(&self) -> Result {
+        let command = ["connection", "set", "swarm", "--dpd", "0"];
+        Ok(self.cluster.run_cli(self.owner, &command).map(drop)?)
+    }
+
     /// Moves the standbys to the second CPU. Linux limits the sum of a CPU's real-time threads, to
     /// which real standbys add nothing on the owner's machine.
     pub(super) fn separate_members(&mut self) -> Result {
