@@ -59,8 +59,9 @@ pub(crate) struct Finding {
     /// The results of the cluster's traffic runs: the last run with packet loss in each search for
     /// the highest loss-free rate, or the runs during an event such as a rekey.
     pub(crate) trials: Vec<Outcome>,
-    /// The results of the runs in which the owner was killed while the cluster carried only probes.
-    pub(crate) idle_kills: Vec<Outcome>,
+    /// The runs to compare `trials` with: kills while the cluster carried only probes, or traffic
+    /// without rekeys that lasted as long as that with them.
+    pub(crate) controls: Vec<Outcome>,
     /// The mean time that the owner took to commit a proposed Raft entry, unless the owner changed.
     pub(crate) commit_ms: Option<f64>,
     /// The time from the start of the first traffic run until the measured event, such as a rekey,
@@ -113,6 +114,11 @@ impl<'a> Bench<'a> {
                 let pps = share * self.zero_loss_rate(case)?;
                 for _ in 0..self.arguments.trials {
                     let outcome = self.undisturbed(|bench| bench.event(kind, pps))?;
+                    if kind == Kind::Rekey {
+                        let seconds = outcome.counts.elapsed_ns as f64 / 1e9;
+                        let control = self.undisturbed(|bench| bench.control(pps, seconds))?;
+                        self.finding.controls.push(control);
+                    }
                     self.finding.trials.push(outcome);
                 }
             }
@@ -237,11 +243,28 @@ impl<'a> Bench<'a> {
             self.rig.switch.set(Setting::Active, 1)?;
             let idle = self.undisturbed(|bench| bench.event(Kind::Kill, IDLE_PPS))?;
             self.rig.switch.set(Setting::Active, case.load.tunnels as u64)?;
-            self.finding.idle_kills.push(idle);
+            self.finding.controls.push(idle);
             let loaded = self.undisturbed(|bench| bench.event(Kind::Kill, pps))?;
             self.finding.trials.push(loaded);
         }
         Ok(())
+    }
+
+    /// Starts and stops the traffic, because what its start loses must not count against an event.
+    fn lead_in(&mut self, pps: f64) -> Result {
+        let trial = Trial::start(&mut self.rig, System::Cluster, pps)?;
+        trial.run(&self.rig, LEAD_S, |_| false)?;
+        self.finish(trial, "Lead-in").map(drop)
+    }
+
+    /// Runs traffic without an event. A wave of rekeys lasts longer than the trials that found the
+    /// rate, so the machine alone may lose packets in that time.
+    fn control(&mut self, pps: f64, seconds: f64) -> Result<Outcome> {
+        self.rig.settle()?;
+        self.lead_in(pps)?;
+        let trial = Trial::start(&mut self.rig, System::Cluster, pps)?;
+        trial.run(&self.rig, seconds, |_| false)?;
+        self.finish(trial, "Control")
     }
 
     fn event(&mut self, kind: Kind, pps: f64) -> Result<Outcome> {
@@ -254,10 +277,7 @@ impl<'a> Bench<'a> {
             self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
             self.rig.settle()?;
         } else {
-            // What the start of the traffic loses must not count against the event.
-            let lead_in = Trial::start(&mut self.rig, System::Cluster, pps)?;
-            lead_in.run(&self.rig, LEAD_S, |_| false)?;
-            self.finish(lead_in, "Lead-in")?;
+            self.lead_in(pps)?;
         }
         let trial = Trial::start(&mut self.rig, System::Cluster, pps)?;
         let lead = trial.run(&self.rig, LEAD_S, |_| false)?;

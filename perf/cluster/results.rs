@@ -31,7 +31,7 @@ impl Finding {
     /// Returns the median outage after a kill of the owner, first under load and then for an idle
     /// cluster.
     fn outages_ms(&self) -> [f64; 2] {
-        [&self.trials, &self.idle_kills]
+        [&self.trials, &self.controls]
             .map(|kills| spread(kills.iter().map(Outcome::outage_ms).collect())[1])
     }
 
@@ -81,7 +81,9 @@ const fn headings(kind: Kind) -> &'static str {
             "Measured commit, ms | Cluster, Mpps | Gbit/s | Bare worker, Mpps | Ratio | Lost one step higher"
         }
         Kind::Kill => "Mpps | Outage, ms | Idle cluster, ms | Ratio | Lost",
-        _ => "Measured commit, ms | Mpps | Trials without loss | Repeated | Mean loss | Reasons",
+        _ => {
+            "Measured commit, ms | Mpps | Trials without loss | Controls without loss | Repeated | Mean loss | Reasons"
+        }
     }
 }
 
@@ -114,7 +116,8 @@ fn cells(kind: Kind, rows: &[Row]) -> Vec<String> {
         }
         _ => {
             let clean = format!("{} of {}", cell("without loss", 0), cell("trials", 0));
-            vec![commit, cell("load", 2), clean, cell("discarded", 0), cell("lost", 0), reasons]
+            let (load, controls) = (cell("load", 2), cell("controls without loss", 0));
+            vec![commit, load, clean, controls, cell("discarded", 0), cell("lost", 0), reasons]
         }
     }
 }
@@ -198,6 +201,10 @@ pub(crate) fn rows(case: Case, finding: &Finding) -> Vec<Row> {
         add("outage", loaded, "ms");
         add("outage when idle", idle, "ms");
         add("ratio", loaded / idle, "ratio");
+    }
+    if case.kind == Kind::Rekey {
+        let clean = finding.controls.iter().filter(|control| control.lost() == 0);
+        add("controls without loss", clean.count() as f64, "trials");
     }
     if case.kind == Kind::Switchover {
         add("failed", finding.failed_switchovers.into(), "attempts");
