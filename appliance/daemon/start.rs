@@ -588,6 +588,7 @@ pub(crate) fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
         more_services: addresses.additional_services().collect(),
         inside_hosts: addresses.inside_hosts.then(|| network(addresses.inside_prefix)),
         inside_gateway: addresses.inside_gateway,
+        inside_gateway_v6: addresses.inside_gateway_v6,
         outside_prefix,
         gateway,
         outside_v6: addresses.outside_ipv6,

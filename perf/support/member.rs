@@ -39,6 +39,7 @@ pub(crate) fn config() -> MemberConfig {
                 more_services: std::sync::Arc::default(),
                 inside_hosts: None,
                 inside_gateway: None,
+                inside_gateway_v6: None,
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: Some(GATEWAY),
                 outside_v6: None,

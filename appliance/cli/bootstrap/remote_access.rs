@@ -64,7 +64,7 @@ impl RemoteAccess {
     pub(in crate::cli) fn other_networks(&self) -> Vec<String> {
         let Uplink { interface, address, network, router, .. } = &self.uplink;
         let mut all = other_networks(interface, *address, *router);
-        all.retain(|it| (it.network, it.length) != (network.addr(), network.prefix_len()));
+        all.retain(|it| it.network != network.addr() || it.length != network.prefix_len());
         all.iter().map(ToString::to_string).collect()
     }
 

@@ -80,8 +80,8 @@ fn behind_vpns(exit: PeerExit<'_>, traffic: &Traffic) -> Vec<VpnRoute> {
 
     // The route can change only at these addresses.
     let edges = networks.routes.iter().flat_map(|route| {
-        let last = route.network.to_bits() | route.span();
-        [route.network.to_bits(), last.saturating_add(1)]
+        let (first, last) = route.ends();
+        [first as u32, (last as u32).saturating_add(1)]
     });
     let edges: BTreeSet<u32> = edges.collect();
     let connections = traffic.connections.iter().filter(|it| !it.disabled);
@@ -99,7 +99,7 @@ fn behind_vpns(exit: PeerExit<'_>, traffic: &Traffic) -> Vec<VpnRoute> {
         !is_own && !addresses.inside_prefix.contains(host)
     };
     let routes = MachineRoutes::new(networks.routes);
-    let used = hosts.filter(is_routed).filter_map(|host| routes.to(host));
+    let used = hosts.filter(is_routed).filter_map(|host| routes.to(host.into()));
     let closed = used.filter(|it| it.next_hop == NextHop::OtherVpn);
     let closed: BTreeSet<_> = closed.map(|it| (it.network, it.length)).collect();
 
@@ -159,7 +159,7 @@ fn legacy_ports(traffic: &Traffic) -> Vec<(String, String)> {
     let descriptions = match legacy_private_servers() {
         Ok(servers) => servers
             .into_iter()
-            .filter(|server| networks.iter().any(|it| it.contains(*server.ip())))
+            .filter(|server| networks.iter().any(|it| it.contains(IpAddr::V4(*server.ip()))))
             .map(|server| {
                 format!(
                     "iptables-legacy publishes {server} only on loopback, so it is closed to users"

@@ -61,8 +61,8 @@ pub(in crate::cli) fn other_networks(
     let mut routes = networks.unwrap_or_default().routes;
     routes.retain(|it| match it.next_hop {
         NextHop::Kernel => true,
-        NextHop::OnLink => !it.contains(own) && it.span() > 0,
-        NextHop::Router(other) => Some(other) != router,
+        NextHop::OnLink => !it.contains(own.into()) && it.span() > 0,
+        NextHop::Router(other) => router.is_none_or(|router| other != router),
         NextHop::Local | NextHop::Closed | NextHop::OtherVpn => false,
     });
     routes

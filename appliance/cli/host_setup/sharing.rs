@@ -363,7 +363,7 @@ impl Checks<'_> {
             it.next_hop == NextHop::Kernel && self.traffic.addresses.nat.machine_networks
         });
         all.extend(others.iter().find_map(|route| {
-            let probe = Probe { destination: Some(route.network), ..of_peer };
+            let probe = Probe { destination: Some(v4(route.network)?), ..of_peer };
             let chain = firewall.dropping(&["forward"], &probe)?;
             let what = format!("{chain} blocks peers from {route}");
             Some((Verdict::Advice, what, chain.remedy_for_forwarding(HOST_INTERFACE)))

@@ -278,7 +278,7 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
 
 fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let own = &config.addresses;
-    let inside = [Some(own.inside), own.inside_gateway].into_iter().flatten().map(IpAddr::from);
+    let inside = own.inside_routers().chain([IpAddr::V4(own.inside)]);
     let inside_v6 = own.ipv6.map(|own| IpAddr::from(own.inside));
     let addresses = own.services().chain(inside).chain(inside_v6).chain(own.common_addresses());
     let mut used: BTreeMap<IpAddr, String> =
@@ -531,7 +531,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                     config.addresses.inside_prefix
                 ),
             };
-            let remedy = "correct the address or, if the target is in another network, set inside_gateway to the router that leads there";
+            let remedy = "correct the address or, if the target is in another network, set inside_gateway (or inside_gateway_ipv6) to the router that leads there";
             problems.misfit(places, *offset, what, remedy);
         }
         let own = config.addresses.ipv6.map(|own| IpAddr::from(own.inside));

@@ -72,7 +72,7 @@ impl LocalAddresses {
         addresses.services().for_each(|it| add(Some(it), SERVICE_ADDRESS));
         add(Some(addresses.inside.into()), "the inside address");
         add(addresses.ipv6.map(|it| it.inside.into()), "the inside address");
-        add(addresses.inside_gateway.map(IpAddr::from), "the inside gateway");
+        addresses.inside_routers().for_each(|it| add(Some(it), "the inside gateway"));
         for target in &traffic.targets {
             add(Some(target.address), &format!("target {:?}", target.name));
         }
@@ -332,7 +332,7 @@ fn check_local_ts(
         );
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
         to.connection_fault(Check::ConnectionUnusable, name, offset, what, remedy);
-    } else if addresses.inside_gateway.is_none()
+    } else if addresses.inside_routers().next().is_none()
         && !connection.forwarding.forward_to_peers
         && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))
     {

@@ -368,6 +368,8 @@ pub struct Addresses {
     pub inside_prefix_v6: Option<holdfast_datapath::Prefix>,
     /// The next hop for packets from peers to destinations beyond the inside network.
     pub inside_gateway: Option<Ipv4Addr>,
+    /// The next hop for IPv6 packets, if it is neither the machine's nor `inside_gateway`.
+    pub inside_gateway_v6: Option<Ipv6Addr>,
     /// Whether peers can reach inside hosts that are not configured backend servers.
     pub inside_hosts: bool,
     /// The virtual router ID (RFC 9568) that determines the virtual MAC addresses of the addresses
@@ -393,6 +395,18 @@ impl Addresses {
             ..all.clone()
         };
         without_services(self) != without_services(started)
+    }
+
+    /// Returns the configured inside routers, that for IPv6 first.
+    pub fn inside_routers(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        let v6 = self.inside_gateway_v6.map(IpAddr::V6);
+        v6.into_iter().chain(self.inside_gateway.map(IpAddr::V4))
+    }
+
+    /// Returns the configured router to `host`, unless the host is on the inside network.
+    pub(crate) fn router_to(&self, host: IpAddr) -> Option<IpAddr> {
+        let router = self.inside_routers().find(|it| it.is_ipv4() || host.is_ipv6());
+        router.filter(|_| !self.is_inside(host))
     }
 
     /// Returns whether `host` is directly reachable on the inside network.

@@ -328,7 +328,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let mut targets = targets?;
     services::leave_default(&mut targets, &sets_default, named);
     for target in &mut targets {
-        target.behind = addresses.inside_gateway.filter(|_| !addresses.is_inside(target.address));
+        target.behind = addresses.router_to(target.address);
     }
     // By default, the gateway's identities are the addresses that peers connect to.
     let others = addresses.common_addresses().skip(1).filter(|_| local_ids.is_empty());

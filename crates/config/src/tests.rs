@@ -516,6 +516,9 @@ fn ipv6_in_tunnels_requires_a_service_address_and_an_inside_address() {
     let prefix = ("inside_prefix", "inside_prefix_ipv6 = \"fd00::/64\"\ninside_prefix");
     let elsewhere = ("address = \"192.0.2.12\"", "address = \"fd20::12\"");
     let router = ("inside_prefix", "inside_gateway = \"192.0.2.1\"\ninside_prefix");
+    let router_v6 = ("inside_prefix =", "inside_gateway_ipv6 = \"fe80::1\"\ninside_prefix =");
+    let routed = with(&[service, inside, remote, local, prefix, router_v6]).unwrap();
+    assert!(routed.expect_traffic().addresses.inside_hosts);
     for (changes, expected) in [
         (&[service, inside, remote, prefix, elsewhere][..], "not within inside_prefix_ipv6"),
         (
@@ -525,6 +528,15 @@ fn ipv6_in_tunnels_requires_a_service_address_and_an_inside_address() {
         (
             &[service, ("inside_prefix", "inside_ipv6 = \"fd01::1\"\ninside_prefix"), prefix],
             "inside_ipv6 fd01::1",
+        ),
+        (
+            &[service, inside, remote, prefix, elsewhere, router, router_v6],
+            "behind the router fe80::1",
+        ),
+        (&[service, inside, router_v6], "inside_gateway_ipv6 requires"),
+        (
+            &[service, inside, prefix, router_v6, ("fe80::1\"\ninside", "fd01::1\"\ninside")],
+            "inside_gateway_ipv6 fd01::1",
         ),
         (&[service], "set inside_ipv6"),
         (&[inside], "service has no IPv6 address"),

@@ -24,6 +24,7 @@ mod hub;
 mod icmp_errors;
 mod icmp_selectors;
 mod ipv6;
+mod ipv6_routes;
 mod lease;
 mod limits;
 mod links;

@@ -30,7 +30,7 @@ use holdfast_packet::{MacAddr, Side, arp};
 use holdfast_pki::Credential;
 use holdfast_replica::Timing;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 /// The startup configuration of a member. Addresses, targets, IKE connections, timing and seeds are
@@ -270,11 +270,6 @@ impl MemberConfig {
         Some(own).filter(|own| self.addresses().is_some_and(|all| all.is_additional(*own)))
     }
 
-    /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
-    pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
-        self.addresses().is_some_and(|own| own.is_hop_inside(address))
-    }
-
     /// Returns the affinity setting by which new flows are balanced across the targets.
     pub(crate) fn affinity(&self) -> Affinity {
         self.traffic.as_ref().map(|traffic| traffic.tunnel.spread).unwrap_or_default()
@@ -424,6 +419,8 @@ pub struct Addresses {
     pub inside_hosts: Option<Prefix>,
     /// The inside router for traffic from peers to all other destinations.
     pub inside_gateway: Option<Ipv4Addr>,
+    /// The configured inside router for IPv6, which takes precedence over the machine's.
+    pub inside_gateway_v6: Option<Ipv6Addr>,
     /// The outside network: peers in it are reached directly.
     pub outside_prefix: Prefix,
     /// The router for peers beyond the outside network.
@@ -549,12 +546,6 @@ impl Addresses {
         }
     }
 
-    /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
-    pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
-        self.inside_hosts.is_some_and(|hosts| hosts.contains(address))
-            || self.inside_gateway.is_some_and(|gateway| address == gateway)
-    }
-
     /// Returns the outer addresses for marked (GUE-encapsulated) packets to `target`. Returns
     /// `None` for an IPv6 target if there is no inside IPv6 address.
     pub(crate) fn mark_ends(&self, target: IpAddr) -> Option<MarkEnds> {
@@ -592,12 +583,11 @@ pub struct TargetConfig {
     pub id: TargetId,
     /// The target's unique name, which is shown to the operator.
     pub name: String,
-    /// The target's address, on the inside network or behind a router there. An IPv6 target must be
-    /// on the inside network.
+    /// The target's address, on the inside network or behind a router there.
     pub address: IpAddr,
     /// The router to the target, if the target is in another network. Such a target receives marked
     /// or translated packets.
-    pub behind: Option<Ipv4Addr>,
+    pub behind: Option<IpAddr>,
     /// The target's relative share of new flows; 0 for none.
     pub weight: u32,
     /// Whether packets reach the target unencapsulated or GUE-encapsulated and authenticated.
@@ -628,7 +618,7 @@ impl TargetConfig {
     /// Returns the next hop to the target on the inside network.
     #[must_use]
     pub fn hop(&self) -> IpAddr {
-        self.behind.map_or(self.address, IpAddr::from)
+        self.behind.unwrap_or(self.address)
     }
 }
 

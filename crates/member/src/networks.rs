@@ -11,6 +11,8 @@ pub(crate) mod frames;
 mod host_probes;
 pub(crate) mod host_report;
 mod identities;
+mod inside_routes;
+mod listeners;
 pub(crate) mod measurements;
 pub(crate) mod neighbours;
 pub(crate) mod network;
@@ -23,16 +25,17 @@ pub(crate) mod tables;
 mod tied_tunnels;
 pub(crate) mod uplink;
 
-use crate::config::{Addresses, MemberConfig, TargetConfig};
+use crate::config::{MemberConfig, TargetConfig, Traffic};
 use crate::context::Context;
 use crate::limits;
 use crate::networks::announce::Announcer;
+use crate::networks::listeners::Listener;
 use crate::networks::neighbours::{Interest, Neighbours};
 use crate::networks::network::Defence;
 use crate::networks::next_hops::NextHopReview;
 use crate::networks::paths::Paths;
 use crate::replacement::{NewConfig, Subscriber};
-use holdfast_datapath::InsideRoutes;
+use holdfast_datapath::{InsideRoutes, MachineRoutes};
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -50,8 +53,10 @@ pub(crate) struct Networks {
     /// are not reported.
     next_conflict_report: Nanos,
     next_hop_review: NextHopReview,
-    /// The time of the next multicast group membership report.
-    groups_due: Nanos,
+    /// The default routers on the inside network, which are resolved even while they are silent.
+    inside_routers: Vec<IpAddr>,
+    /// The schedules of the multicast group membership reports, outside and inside.
+    listeners: [Listener; 2],
     paths: Paths,
     /// The latest report for each shared interface.
     host_reports: Vec<host_report::HostReport>,
@@ -71,7 +76,8 @@ impl Networks {
             defence: Defence::new(),
             next_conflict_report: Nanos::ZERO,
             next_hop_review: NextHopReview::at(now.plus_ms(limits::NEXT_HOP_REVIEW_MS)),
-            groups_due: now,
+            inside_routers: Vec::new(),
+            listeners: [Listener::at(now), Listener::at(now)],
             paths: Paths::default(),
             host_reports: Vec::new(),
             shards: shards::OtherShards::default(),
@@ -80,14 +86,20 @@ impl Networks {
             tied_tunnels: tied_tunnels::TiedTunnels::default(),
         };
         networks.set_targets(now, config.targets());
-        let Some(addresses) = config.addresses() else { return networks };
-        for gateway in addresses.gateways() {
+        let Some(traffic) = &config.traffic else { return networks };
+        for gateway in traffic.addresses.gateways() {
             networks.want_next_hop(now, gateway);
         }
-        if let Some(gateway) = addresses.inside_gateway {
-            networks.inside.want(now, gateway.into(), Interest::NextHop);
-        }
+        networks.want_inside_routers(now, traffic, &MachineRoutes::default());
         networks
+    }
+
+    /// Starts resolving the MAC addresses of the inside routers.
+    fn want_inside_routers(&mut self, now: Nanos, traffic: &Traffic, machine: &MachineRoutes) {
+        self.inside_routers = traffic.inside_routes(machine).routers().collect();
+        for router in &self.inside_routers {
+            self.inside.want(now, *router, Interest::NextHop);
+        }
     }
 
     fn on(&mut self, side: Side) -> &mut Neighbours {
@@ -134,13 +146,13 @@ impl Networks {
     /// service addresses. `members` are the other members' own inside addresses.
     pub(crate) fn inside_routes(
         &self,
-        addresses: &Addresses,
+        traffic: &Traffic,
+        machine: &MachineRoutes,
         members: Vec<IpAddr>,
     ) -> InsideRoutes {
-        let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
-        let is_open = hosts.is_some() || gateway.is_some();
-        let neighbours = if is_open { self.inside.known() } else { BTreeMap::new() };
-        InsideRoutes { hosts, gateway, neighbours, members, ..InsideRoutes::default() }
+        let routes = traffic.inside_routes(machine);
+        let neighbours = if routes.are_closed() { BTreeMap::new() } else { self.inside.known() };
+        InsideRoutes { neighbours, members, ..routes }
     }
 
     /// Returns the MAC address of a next hop on the outside network, if known.
@@ -191,8 +203,9 @@ impl Networks {
         self.outside.next_due().into_iter().chain(self.inside.next_due()).min()
     }
 
-    pub(crate) const fn mld_reports_due(&self) -> Nanos {
-        self.groups_due
+    pub(crate) fn mld_reports_due(&self) -> Nanos {
+        let [outside, inside] = &self.listeners;
+        outside.due().min(inside.due())
     }
 
     /// Returns when the next path MTU expires.

@@ -81,6 +81,7 @@ fn config() -> MemberConfig {
                 more_services: std::sync::Arc::default(),
                 inside_hosts: None,
                 inside_gateway: None,
+                inside_gateway_v6: None,
                 v6: None,
                 outside_v6: None,
                 further_commons: std::sync::Arc::default(),

@@ -43,7 +43,7 @@ impl PeerExit<'_> {
         }
 
         let routes = MachineNetworks::read(shared, self.own).ok()?.routes;
-        match routes.iter().rfind(|it| it.contains(host)).map(|it| it.next_hop) {
+        match routes.iter().rfind(|it| it.contains(host.into())).map(|it| it.next_hop) {
             Some(NextHop::Closed | NextHop::OtherVpn) => Some(Detour::Closed),
             Some(NextHop::OnLink | NextHop::Local) => None,
             Some(NextHop::Kernel) if self.reach_networks => None,

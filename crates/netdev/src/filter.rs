@@ -19,7 +19,7 @@ use crate::{Network, OwnSpis};
 use holdfast_packet::ethernet::{TYPE_ARP, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
-use holdfast_packet::{MacAddr, probe};
+use holdfast_packet::{MacAddr, mld, probe};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -144,6 +144,8 @@ const IPV6_FRAGMENT_HEADER: i32 = 44;
 const IPV6_MULTICAST_MAC: i32 = 0x3333;
 const NEIGHBOUR_SOLICITATION: i32 = 135;
 const NEIGHBOUR_ADVERTISEMENT: i32 = 136;
+/// The offset of an MLD message in its frame, after a Hop-by-Hop Options header of the usual 8 bytes.
+const MLD_OFFSET: i32 = 62;
 
 /// Returns a 16-bit header field as the program loads it.
 fn wire(value: u16) -> i32 {
@@ -282,12 +284,14 @@ impl Filter {
         code.call(Helper::MapUpdate).jump("decided");
 
         code.label("whole").jump_if(VERDICT, Differs, Verdict::Kernel as i32, "decided");
-        code.load(R0, U8, Stack, KEY_PROTOCOL).jump_if(
-            R0,
-            Differs,
-            PROTOCOL_ICMPV6.into(),
-            "kernel",
-        );
+        code.load(R0, U8, Stack, KEY_PROTOCOL);
+        code.jump_if(R0, Equal, PROTOCOL_ICMPV6.into(), "icmpv6");
+        code.jump_if(R0, Differs, mld::PROTOCOL_HOP_BY_HOP.into(), "kernel");
+        code.load(R0, U16, Stack, FRAME).jump_if(R0, Differs, IPV6_MULTICAST_MAC, "kernel");
+        code.copy(R1, CONTEXT).set(R2, MLD_OFFSET).point(R3, NEXT_HEADER).set(R4, 4);
+        code.call(Helper::SkbLoadBytes).jump_if(R0, Differs, 0, "kernel");
+        code.load(R0, U8, Stack, NEXT_HEADER).jump_if(R0, Equal, mld::TYPE_QUERY.into(), "both");
+        code.jump("kernel").label("icmpv6");
         code.load(R0, U8, Stack, KEY_PORT).jump_if(R0, Equal, NEIGHBOUR_SOLICITATION, "both");
         code.jump_if(R0, Differs, NEIGHBOUR_ADVERTISEMENT, "kernel");
         code.label("both").set(VERDICT, Verdict::Both as i32).label("decided");

@@ -13,6 +13,7 @@ mod blocks;
 mod forwarding;
 mod netfilter;
 mod networks;
+mod networks_v6;
 mod other_vpns;
 mod probed;
 mod routes;

@@ -4,6 +4,7 @@ mod esp;
 mod fanout;
 mod host;
 mod ike_ports;
+mod ipv6_routes;
 mod linux_6_1;
 mod machine;
 mod networks;

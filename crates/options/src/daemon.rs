@@ -19,6 +19,7 @@ pub const MACHINE: &str = "machine";
 
 /// The cluster-wide options that the previous release cannot parse. Each release empties this list.
 static NEW_OPTIONS: &[&Declaration] = &[
+    addresses::INSIDE_GATEWAY_IPV6,
     tunnel::PEERS_VIA_ROUTER,
     tunnel::ALLOW_NAT_BYPASS,
     connection::FORCE_UDP,

@@ -128,6 +128,10 @@ fn only_a_statement_that_sets_a_new_option_is_reported_as_new() {
         Some("allow_nat_bypass")
     );
     assert_eq!(new("connection.branch", "force_udp = true"), Some("force_udp"));
+    assert_eq!(
+        new("addresses.inside_gateway_ipv6", "inside_gateway_ipv6 = 'fe80::1'"),
+        Some("inside_gateway_ipv6")
+    );
     assert_eq!(new("tunnel.fail_open", "fail_open = true"), None);
     assert_eq!(new("connection.allow_nat_bypass", "name = 'allow_nat_bypass'"), None);
 }

@@ -183,7 +183,11 @@ impl Path {
 }
 
 fn share_interface(tables: &mut Tables) {
-    let route = |network, length, next_hop| MachineRoute { network, length, next_hop };
+    let route = |network: Ipv4Addr, length, next_hop| MachineRoute {
+        network: network.into(),
+        length,
+        next_hop,
+    };
     let routes = vec![
         route(Ipv4Addr::new(203, 0, 113, 0), 24, NextHop::OnLink),
         route(Ipv4Addr::new(172, 17, 0, 0), 16, NextHop::Kernel),

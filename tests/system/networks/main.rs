@@ -10,6 +10,7 @@ mod af_xdp;
 mod agents;
 #[path = "../../support/common/mod.rs"]
 mod common;
+mod ipv6_routes;
 mod links;
 mod repairs;
 mod restart;

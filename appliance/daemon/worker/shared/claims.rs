@@ -60,7 +60,8 @@ impl Facts {
     fn of(tables: &Tables) -> Option<Self> {
         let commons =
             tables.further_commons.iter().map(|it| it.address).chain([tables.common.into()]);
-        let routers = [tables.gateway, tables.inside_routes.gateway];
+        let routers =
+            tables.gateway.map(IpAddr::V4).into_iter().chain(tables.inside_routes.routers());
         let (mut host, own) = (tables.host.as_deref()?.clone(), tables.member.host_address());
         // Mappings stay on the own address after a floating address has replaced it.
         let is_translating =
@@ -75,7 +76,7 @@ impl Facts {
                 .map(|it| it.inside.into())
                 .chain([tables.inside.into()])
                 .collect(),
-            routers: routers.into_iter().flatten().map(IpAddr::V4).collect(),
+            routers: routers.collect(),
             own: own.map(IpAddr::V4),
             has_bgp_neighbours: tables.bgp_neighbours.iter().any(IpAddr::is_ipv4),
             allows_nat_bypass: tables.tunnel.allows_nat_bypass,
@@ -104,7 +105,8 @@ impl Facts {
             claims.tcp_ports = vec![PORT..=PORT, LOCAL_PORTS.start..=LOCAL_PORTS.end - 1];
         }
         // The hosts of the machine's other networks send through its routes too.
-        let behind = self.host.routes.iter().flat_map(|it| it.all());
+        let behind =
+            self.host.routes.iter().flat_map(|it| it.all()).filter(|it| it.network.is_ipv4());
         let behind: Vec<_> =
             behind.filter(|it| matches!(it.next_hop, NextHop::Kernel | NextHop::Local)).collect();
         let reaching = networks.local.iter().filter(|(_, range)| {
@@ -180,8 +182,7 @@ fn subnet_of(range: &AddressRange) -> Option<Network> {
 }
 
 fn overlaps(route: &MachineRoute, range: &AddressRange) -> bool {
-    range.contains(IpAddr::V4(route.network))
-        || matches!(range.first(), IpAddr::V4(first) if route.contains(first))
+    range.contains(route.network) || route.contains(range.first())
 }
 
 #[derive(Debug)]

@@ -378,7 +378,7 @@ problems! {
         "the peers' path is unverified: every test is ignored or refused by {hosts}",
         "check that host and its firewall; to stop the tests, set `addresses.path_tests = false`";
     RouterUnresolved = router_unresolved(address) about address:
-        "the router {address} does not answer ARP, so peers reach nothing behind it",
+        "the router {address} does not answer ARP or neighbour discovery, so peers reach nothing behind it",
         "check the router, its address and its link";
     RouterMissing = router_missing(destination) about destination:
         "the gateway has no router, so peers do not reach {destination}",

@@ -9,7 +9,7 @@ use crate::prefix::network_v4;
 use crate::prefix_maps::is_unicast;
 use crate::read::{At, Section, flag, list, parsed, text};
 use crate::{Addresses, check};
-use holdfast_datapath::{AddressesV6, OutsideV6};
+use holdfast_datapath::{AddressesV6, OutsideV6, Prefix};
 use holdfast_ipsec::AddressRange;
 use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::addresses as options;
@@ -66,8 +66,10 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
     };
     let inside_prefix_v6 = s.optional(options::INSIDE_PREFIX_IPV6, crate::prefix::network_v6);
     let inside_gateway = s.optional(options::INSIDE_GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
-    let inside_hosts =
-        s.or(options::INSIDE_HOSTS, is_one_network || inside_gateway.is_some(), flag).value;
+    let inside_prefix_v6 = inside_prefix_v6.map(|at| at.value);
+    let inside_gateway_v6 = inside_gateway_v6(&s, inside_ipv6.as_ref(), inside_prefix_v6);
+    let has_router = inside_gateway.is_some() || inside_gateway_v6.is_some();
+    let inside_hosts = s.or(options::INSIDE_HOSTS, is_one_network || has_router, flag).value;
     let virtual_router = s.optional_number(options::VIRTUAL_ROUTER_ID);
     let probes = holdfast_member::Probes {
         conflicts: s.flag(options::CONFLICT_PROBES),
@@ -104,8 +106,9 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
         inside_prefix: inside_prefix?,
         nat: holdfast_member::NatConfig::default(),
         probes,
-        inside_prefix_v6: inside_prefix_v6.map(|at| at.value),
+        inside_prefix_v6,
         inside_gateway,
+        inside_gateway_v6,
         inside_hosts,
         virtual_router: virtual_router.map(|at| at.value),
         shards: None,
@@ -181,6 +184,37 @@ fn addresses_v6(
     None
 }
 
+/// Reads the IPv6 router of the inside network `prefix`, in which the cluster has the address `own`.
+fn inside_gateway_v6(
+    s: &Section<'_, '_>,
+    own: Option<&At<Ipv6Addr>>,
+    prefix: Option<Prefix>,
+) -> Option<Ipv6Addr> {
+    let address = parsed::<Ipv6Addr>("an IPv6 address such as fe80::1");
+    let at = s.optional(options::INSIDE_GATEWAY_IPV6, address)?;
+    let router = at.value;
+    match own.zip(prefix) {
+        None => s.problems().add(
+            at.offset,
+            "inside_gateway_ipv6 requires inside_ipv6 and inside_prefix_ipv6",
+            "set both options, or remove inside_gateway_ipv6",
+        ),
+        Some((own, prefix)) if !is_router_v6(router, own.value, prefix) => s.problems().add(
+            at.offset,
+            format!("inside_gateway_ipv6 {router} must be another address on the inside network"),
+            "use the router's address in inside_prefix_ipv6, or its link-local address (fe80::/10)",
+        ),
+        Some(_) => {}
+    }
+    Some(router)
+}
+
+/// Returns whether `router` can be the router of `own` in `prefix`. IPv6 routers are usually identified
+/// by their link-local address.
+fn is_router_v6(router: Ipv6Addr, own: Ipv6Addr, prefix: Prefix) -> bool {
+    router != own && (router.is_unicast_link_local() || prefix.contains(router.into()))
+}
+
 /// Reads the IPv6 common address (cluster VIP) from the configuration, with its required network
 /// and its optional gateway.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
@@ -213,12 +247,8 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
         let what = format!("common_ipv6 {} is not within outside_prefix_ipv6", common.value);
         problem(common.offset, what, "correct the address or the prefix");
     }
-    // IPv6 routers are usually identified by their link-local address.
-    let reachable = |gateway: Ipv6Addr| {
-        gateway.is_unicast_link_local() || prefix.value.contains(gateway.into())
-    };
     if let Some(gateway) = &gateway
-        && (!reachable(gateway.value) || gateway.value == common.value)
+        && !is_router_v6(gateway.value, common.value, prefix.value)
     {
         let what = format!(
             "outside_gateway_ipv6 {} must be another address on the outside network",

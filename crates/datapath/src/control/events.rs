@@ -4,11 +4,12 @@ use crate::control::command::{Retired, WorkerEvent};
 use crate::control::counters::{Counters, Metric};
 use crate::control::punts::{PuntClass, PuntReceiver, PuntSender, punt_rings};
 use crate::control::ring::{RingReceiver, RingSender, ring};
+use crate::control::tables::RateLimit;
 use crate::state::fair_share::Source;
 use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{Nanos, Side};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 /// The number of events (replies, and memory to be freed) that a worker can buffer while its event
 /// ring to the controller is full. The worker takes no commands while any are buffered, so a
@@ -19,6 +20,11 @@ const BACKLOG: usize = 8;
 const RESOLVE_SLOTS: usize = 16;
 /// The minimum time between two requests to resolve the MAC address of one IP address.
 const RESOLVE_INTERVAL_MS: u64 = 50;
+/// The limit on the IPv6 hosts that peers have resolved: each of some groups of source addresses gets
+/// a number of requests in each period. Unlike an IPv4 network, a /64 is never scanned to its end.
+const HOST_REQUEST_GROUPS: usize = 8;
+const HOST_REQUESTS_PER_PERIOD: u32 = 8;
+const HOST_REQUEST_PERIOD_MS: u64 = 250;
 /// The minimum time between two [`WorkerEvent::Misdirected`].
 const MISDIRECTED_INTERVAL_MS: u64 = 100;
 
@@ -86,6 +92,8 @@ pub(crate) struct EventSink {
     pushed: bool,
     punted: bool,
     resolving: [Option<(Side, IpAddr, Nanos)>; RESOLVE_SLOTS],
+    /// The period and the remaining requests of each group of peers.
+    host_requests: Box<[(RateLimit, u32); HOST_REQUEST_GROUPS]>,
     next_misdirected: Nanos,
     polled: Nanos,
     packet_backlog: PacketBacklog,
@@ -112,6 +120,7 @@ impl EventSink {
             pushed: false,
             punted: false,
             resolving: [None; RESOLVE_SLOTS],
+            host_requests: Box::default(),
             next_misdirected: Nanos::ZERO,
             polled: Nanos::ZERO,
             packet_backlog: PacketBacklog::default(),
@@ -227,6 +236,40 @@ impl EventSink {
 
     /// Asks the controller to resolve a MAC address, at most once per interval for each IP address.
     pub(crate) fn resolve(&mut self, side: Side, address: IpAddr, now: Nanos, counters: &Counters) {
+        if let Some(at) = self.slot_to_resolve(side, address, now)
+            && self.raise(WorkerEvent::Resolve { side, address }, counters)
+            && let Some(slot) = self.resolving.get_mut(at)
+        {
+            *slot = Some((side, address, now));
+        }
+    }
+
+    /// Works like [`Self::resolve`] for an IPv6 host on the inside network, within the share of `peer`.
+    #[cold]
+    pub(crate) fn resolve_host_v6(
+        &mut self,
+        peer: Ipv6Addr,
+        host: IpAddr,
+        now: Nanos,
+        counters: &Counters,
+    ) {
+        if self.slot_to_resolve(Side::Inside, host, now).is_none() {
+            return;
+        }
+
+        let (period, left) = &mut self.host_requests[peer.to_bits() as usize % HOST_REQUEST_GROUPS];
+        if period.allows(now, HOST_REQUEST_PERIOD_MS) {
+            *left = HOST_REQUESTS_PER_PERIOD;
+        }
+        if *left > 0 {
+            *left -= 1;
+            self.resolve(Side::Inside, host, now, counters);
+        }
+    }
+
+    /// Returns the slot that remembers a request for `address`, unless the last request is recent.
+    #[inline]
+    fn slot_to_resolve(&self, side: Side, address: IpAddr, now: Nanos) -> Option<usize> {
         // The low bits distinguish the hosts of a network.
         let low = match address {
             IpAddr::V4(address) => address.to_bits() as usize,
@@ -235,12 +278,7 @@ impl EventSink {
         let at = low.wrapping_add(side.index()) % RESOLVE_SLOTS;
         let asked_recently = matches!(self.resolving.get(at), Some(Some((s, a, asked)))
             if (*s, *a) == (side, address) && now < asked.plus_ms(RESOLVE_INTERVAL_MS));
-        if !asked_recently
-            && self.raise(WorkerEvent::Resolve { side, address }, counters)
-            && let Some(slot) = self.resolving.get_mut(at)
-        {
-            *slot = Some((side, address, now));
-        }
+        (!asked_recently).then_some(at)
     }
 
     /// Reports a sample of the ESP packets that the NIC delivers to this worker although another

@@ -12,7 +12,7 @@ use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{AccessRule, DropReason, ServiceId};
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Explanation {
     pub target: Option<u64>,
     /// The flow's next hop on the inside network, if its destination is not a load-balanced service
     /// address.
-    pub via: Option<Ipv4Addr>,
+    pub via: Option<IpAddr>,
     /// The SA on which the flow is forwarded to another peer, instead of to the inside network.
     pub onward: Option<SaRef>,
     /// Whether source NAT leaves the flow alone, because its destination belongs to a peer.

@@ -2,7 +2,7 @@
 
 use crate::control::range_map::{RangeMap, UNSET};
 use crate::control::routes::is_forwarded;
-use crate::control::tables::Tables;
+use crate::control::tables::{Prefix, Tables};
 use holdfast_ipsec::{AddressRange, DropReason};
 use holdfast_packet::Flow;
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+/// The limit on a shared interface's IPv6 networks, which are searched linearly. The widest count.
+const SUBNETS_V6_MAX: usize = 16;
 
 /// The facts that divide traffic between the gateway and the machines that it runs on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -122,8 +125,11 @@ impl LearnedAddresses {
 #[derive(Debug, Default)]
 pub struct MachineRoutes {
     routes: Vec<MachineRoute>,
-    /// The index of the narrowest route to each address.
-    map: RangeMap<u32, 16>,
+    /// The index of the narrowest route to each address, apart from the IPv6 default router's.
+    v4: RangeMap<u32, 16>,
+    v6: RangeMap<u128, 64>,
+    subnets_v6: Vec<Prefix>,
+    router_v6: Option<Ipv6Addr>,
     only_vpns: Option<Arc<Self>>,
 }
 
@@ -152,13 +158,33 @@ impl MachineRoutes {
     }
 
     fn indexed(routes: Vec<MachineRoute>, is_followed: fn(NextHop) -> bool) -> Self {
-        let mut map = RangeMap::default();
+        let mut table = Self::default();
         for (index, route) in (0..).zip(&routes) {
-            let first = route.network.to_bits();
-            let value = if is_followed(route.next_hop) { index } else { UNSET };
-            map.set((first.into(), (first | route.span()).into()), value);
+            let MachineRoute { network: address, length, next_hop } = *route;
+            let value = if is_followed(next_hop) { index } else { UNSET };
+            match (address, length, next_hop) {
+                (IpAddr::V4(_), ..) => table.v4.set(route.ends(), value),
+                (_, 0, NextHop::Router(IpAddr::V6(router))) => table.router_v6 = Some(router),
+                _ => table.v6.set(route.ends(), value),
+            }
+            let is_subnet = address.is_ipv6() && length > 0 && next_hop == NextHop::OnLink;
+            if is_subnet && table.subnets_v6.len() < SUBNETS_V6_MAX {
+                table.subnets_v6.push(Prefix { address, length });
+            }
         }
-        Self { routes, map, only_vpns: None }
+        Self { routes, ..table }
+    }
+
+    /// Returns the IPv6 networks of the shared interface.
+    #[must_use]
+    pub fn subnets_v6(&self) -> &[Prefix] {
+        &self.subnets_v6
+    }
+
+    /// Returns the IPv6 default router of the shared interface.
+    #[must_use]
+    pub const fn router_v6(&self) -> Option<Ipv6Addr> {
+        self.router_v6
     }
 
     /// Returns the table for peers that may not follow the routes. It finds only those that close the
@@ -174,11 +200,15 @@ impl MachineRoutes {
         &self.routes
     }
 
-    /// Returns the narrowest route to `address`.
+    /// Returns the narrowest route to `address`, unless that leads to a default router.
     #[inline]
     #[must_use]
-    pub fn to(&self, address: Ipv4Addr) -> Option<&MachineRoute> {
-        self.routes.get(self.map.get(address.to_bits()) as usize)
+    pub fn to(&self, address: IpAddr) -> Option<&MachineRoute> {
+        let index = match address {
+            IpAddr::V4(address) => self.v4.get(address.to_bits()),
+            IpAddr::V6(address) => self.v6.get(address.to_bits()),
+        };
+        self.routes.get(index as usize)
     }
 }
 
@@ -209,19 +239,19 @@ impl Tables {
         host: &HostTable,
         flow: &Flow,
         destination: IpAddr,
-    ) -> Result<Option<Ipv4Addr>, DropReason> {
+    ) -> Result<Option<IpAddr>, DropReason> {
         let (address, port) = (flow.addresses().1, flow.ports().1);
         let route = host.routes.as_ref().and_then(|it| self.machine_route(it, destination));
         let is_cluster = host.cluster_ports.contains(&port) && host.is_machine(address, route);
         if is_cluster && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP) {
             return Err(DropReason::NotForUs);
         }
-        let own = self.member.host_address();
+        let own = self.member.host_address().map(IpAddr::V4);
         match (route, destination) {
             (Some(NextHop::Closed | NextHop::OtherVpn), _) => Err(DropReason::NotForUs),
             (Some(NextHop::Local | NextHop::Kernel), _) => Ok(own),
-            (Some(NextHop::OnLink), IpAddr::V4(host)) => Ok(Some(host)),
-            (Some(NextHop::Router(router)), _) if !self.is_own(router.into()) => Ok(Some(router)),
+            (Some(NextHop::OnLink), _) => Ok(Some(destination)),
+            (Some(NextHop::Router(router)), _) if !self.is_own(router) => Ok(Some(router)),
             (_, IpAddr::V6(to)) => Ok(own.filter(|_| host.own_v6 == Some(to))),
             _ => Ok(own.filter(|own| *own == destination)),
         }
@@ -236,15 +266,12 @@ impl Tables {
     /// Returns the machine's route to an address, if the route is narrower than the inside network
     /// and the peers' networks that contain the address.
     fn machine_route(&self, all: &MachineRoutes, to: IpAddr) -> Option<NextHop> {
-        let IpAddr::V4(address) = to else { return None };
-        let route = all.to(address)?;
-        let is_taken = self
-            .inside_routes
-            .hosts
-            .is_some_and(|it| it.length >= route.length && it.contains(to))
-            || self.access.book().peer_width(to).is_some_and(|it| it <= u128::from(route.span()))
-            || self.is_own(to)
-            || self.nat.has_address(address);
+        let route = all.to(to)?;
+        let is_taken =
+            self.inside_routes.network_of(to).is_some_and(|it| it.length >= route.length)
+                || self.access.book().peer_width(to).is_some_and(|it| it <= route.span())
+                || self.is_own(to)
+                || matches!(to, IpAddr::V4(to) if self.nat.has_address(to));
         (!is_taken && is_forwarded(to)).then_some(route.next_hop)
     }
 }
@@ -256,9 +283,9 @@ mod tests {
     use holdfast_packet::{FlowKey, frame};
 
     const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-    const SECOND_ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+    const SECOND_ROUTER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
 
-    fn neighbour(routes: &Arc<MachineRoutes>, to: [u8; 4]) -> Result<Option<Ipv4Addr>, DropReason> {
+    fn neighbour(routes: &Arc<MachineRoutes>, to: [u8; 4]) -> Result<Option<IpAddr>, DropReason> {
         let host = HostTable { routes: Some(Arc::clone(routes)), ..HostTable::default() };
         let inside_routes = InsideRoutes { gateway: Some(ROUTER), ..InsideRoutes::default() };
         let tables = Tables { host: Some(Box::new(host)), inside_routes, ..Tables::empty() };
@@ -287,9 +314,9 @@ mod tests {
         assert_eq!(neighbour(&followed, [9, 0, 0, 1]), closed);
         assert_eq!(neighbour(&followed, [10, 2, 0, 1]), Ok(Some(SECOND_ROUTER)));
         assert_eq!(neighbour(ignored, [9, 0, 0, 1]), closed);
-        assert_eq!(neighbour(ignored, [10, 2, 0, 1]), Ok(Some(ROUTER)));
+        assert_eq!(neighbour(ignored, [10, 2, 0, 1]), Ok(Some(ROUTER.into())));
         assert_eq!(neighbour(ignored, [10, 3, 0, 1]), closed);
-        assert_eq!(neighbour(ignored, [172, 16, 0, 1]), Ok(Some(ROUTER)));
+        assert_eq!(neighbour(ignored, [172, 16, 0, 1]), Ok(Some(ROUTER.into())));
 
         assert_eq!(MachineRoutes::new(routes[1..].into()).only_vpns(), None);
     }

@@ -28,6 +28,13 @@ impl MemberAddresses {
         address.filter(|_| is_shared)
     }
 
+    /// Returns whether `hop` is the [`host_address`](Self::host_address), which stands for the kernel.
+    #[inline]
+    #[must_use]
+    pub fn is_host(&self, hop: IpAddr) -> bool {
+        self.host_address().is_some_and(|own| hop == own)
+    }
+
     /// Returns the member's IPv4 address on `side`.
     #[must_use]
     pub fn v4_on(&self, side: Side) -> Option<Ipv4Addr> {

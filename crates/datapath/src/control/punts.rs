@@ -30,7 +30,7 @@ pub enum PuntClass {
     KnownNeighbour(Side),
     /// ARP and ND replies from other hosts to this member's MAC address.
     NeighbourReply(Side),
-    /// ARP and ND requests and announcements from other hosts.
+    /// ARP and ND requests and announcements from other hosts, and MLD queries.
     NeighbourRequest(Side),
     /// Packets for the kernel port from a gateway, a target or another host on the link, such as
     /// BGP and BFD.

@@ -6,9 +6,9 @@ use crate::control::host::LearnedAddresses;
 use crate::control::tables::{Prefix, Tables};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
-use holdfast_packet::{Flow, MacAddr, Side};
+use holdfast_packet::{Flow, MacAddr, Side, route};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The clouds' metadata services that are not link-local: Azure's WireServer and Alibaba Cloud's.
 /// They would take a translated peer for the machine itself.
@@ -35,11 +35,14 @@ fn is_private(address: IpAddr) -> bool {
 /// load-balanced services. The default allows none.
 #[derive(Debug, Clone, Default)]
 pub struct InsideRoutes {
-    /// The inside (protected) network, if peers may reach its hosts directly.
+    /// The inside (protected) IPv4 network, if peers may reach its hosts directly.
     pub hosts: Option<Prefix>,
-    /// The inside router for all destinations beyond the inside network, including all IPv6
-    /// destinations.
+    /// The inside IPv6 networks whose hosts peers reach directly. A link often has several.
+    pub hosts_v6: Vec<Prefix>,
+    /// The inside router for all destinations beyond the inside networks.
     pub gateway: Option<Ipv4Addr>,
+    /// The router for IPv6 destinations. Without it, they go to the MAC address of `gateway`.
+    pub gateway_v6: Option<Ipv6Addr>,
     /// The pool addresses within the inside network that peers have now, and the floating NAT
     /// addresses. The owner answers ARP and neighbour solicitations for them.
     pub leased: AddressSet,
@@ -54,39 +57,72 @@ pub struct InsideRoutes {
 impl InsideRoutes {
     /// Returns whether peers can reach only the load-balanced service addresses, and no other
     /// inside hosts.
-    pub(crate) const fn are_closed(&self) -> bool {
-        self.hosts.is_none() && self.gateway.is_none()
+    #[must_use]
+    pub const fn are_closed(&self) -> bool {
+        self.hosts.is_none() && self.gateway.is_none() && self.gateway_v6.is_none()
     }
 
     /// Returns whether both send every packet to the same MAC address.
     pub(super) fn leads_like(&self, other: &Self) -> bool {
-        let Self { hosts, gateway, neighbours, members, learned, leased: _ } = self;
+        let Self { hosts, hosts_v6, gateway, gateway_v6, neighbours, members, learned, leased: _ } =
+            self;
         (hosts, gateway, neighbours, members, learned)
             == (&other.hosts, &other.gateway, &other.neighbours, &other.members, &other.learned)
+            && (hosts_v6, gateway_v6) == (&other.hosts_v6, &other.gateway_v6)
+    }
+
+    /// Returns the network in which peers reach `address` directly.
+    #[inline]
+    #[must_use]
+    pub fn network_of(&self, address: IpAddr) -> Option<&Prefix> {
+        let networks =
+            if address.is_ipv4() { self.hosts.as_slice() } else { self.hosts_v6.as_slice() };
+        networks.iter().find(|it| it.contains(address))
+    }
+
+    /// Returns the default router for `destination`.
+    #[inline]
+    #[must_use]
+    pub fn router_for(&self, destination: IpAddr) -> Option<IpAddr> {
+        match (destination, self.gateway_v6) {
+            (IpAddr::V6(_), Some(router)) => Some(router.into()),
+            _ => self.gateway.map(IpAddr::V4),
+        }
+    }
+
+    /// Returns the default routers of both IP versions.
+    pub fn routers(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.gateway.map(IpAddr::V4).into_iter().chain(self.gateway_v6.map(IpAddr::V6))
+    }
+
+    /// Returns whether `address` is a default router, or a host that peers reach directly.
+    #[must_use]
+    pub fn is_hop(&self, address: IpAddr) -> bool {
+        self.network_of(address).is_some() || self.router_for(address) == Some(address)
     }
 
     /// Returns the next hop on the inside network for a decrypted packet to `destination`.
-    fn next_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
-        let on_link = self.hosts.filter(|hosts| hosts.contains(destination));
-        match (destination, on_link, self.gateway) {
-            (IpAddr::V4(host), Some(hosts), _) if hosts.is_host(host) => Ok(host),
-            (_, None, Some(gateway)) => Ok(gateway),
-            (_, None, None) if !self.are_closed() => Err(DropReason::NoRoute),
+    fn next_hop(&self, destination: IpAddr) -> Result<IpAddr, DropReason> {
+        match (self.network_of(destination), self.router_for(destination)) {
+            (Some(network), _) if network.is_host(destination) => Ok(destination),
+            (None, Some(router)) => Ok(router),
+            (None, None) if !self.are_closed() => Err(DropReason::NoRoute),
             _ => Err(DropReason::NotForUs),
         }
     }
 }
 
 impl Prefix {
-    /// Returns the mask of the host bits of an IPv4 prefix.
-    fn host_bits(&self) -> u32 {
-        u32::MAX.checked_shr(self.length.into()).unwrap_or(0)
+    /// Returns the distance between the first and the last address.
+    fn span(&self) -> u128 {
+        route::span(self.address, self.length)
     }
 
     /// Returns whether `address` is a host address, that is, neither the network address nor the
-    /// broadcast address.
-    fn is_host(&self, address: Ipv4Addr) -> bool {
-        let host_bits = self.host_bits();
+    /// broadcast address. IPv6 has neither.
+    fn is_host(&self, address: IpAddr) -> bool {
+        let IpAddr::V4(address) = address else { return true };
+        let host_bits = route::span(address.into(), self.length) as u32;
         let host = address.to_bits() & host_bits;
         // A /31 or /32 has no network or broadcast address (RFC 3021).
         self.length >= 31 || host != 0 && host != host_bits
@@ -122,7 +158,7 @@ impl Tables {
     /// [`DropReason::NotForUs`] if the destination is not allowed, [`DropReason::NoRoute`] if there is
     /// no route to it, [`DropReason::ConnectionDisabled`] if a disabled connection owns it, and
     /// [`DropReason::PeerNotForwarded`] if another connection does.
-    pub(crate) fn inside_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
+    pub(crate) fn inside_hop(&self, destination: IpAddr) -> Result<IpAddr, DropReason> {
         if self.is_own(destination) || !is_forwarded(destination) {
             return Err(DropReason::NotForUs);
         }
@@ -167,7 +203,7 @@ impl Tables {
         &self,
         flow: &Flow,
         destination: IpAddr,
-    ) -> Result<Option<Ipv4Addr>, DropReason> {
+    ) -> Result<Option<IpAddr>, DropReason> {
         if is_metadata_service(flow.addresses().1)
             && flow.ports().1 != PORT_DNS
             && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP)
@@ -177,7 +213,7 @@ impl Tables {
         if let Some(host) = &self.host
             && let Some(hop) = self.machine_hop(host, flow, destination)?
         {
-            return Ok(Some(hop).filter(|it| Some(*it) != self.member.host_address()));
+            return Ok(Some(hop).filter(|it| !self.member.is_host(*it)));
         }
         self.inside_hop(destination).map(Some)
     }
@@ -188,16 +224,17 @@ impl Tables {
         &self,
         flow: &Flow,
         destination: IpAddr,
-    ) -> Result<(Ipv4Addr, Option<MacAddr>), DropReason> {
-        let Some(hop) = self.neighbour_for(flow, destination)? else {
-            let own = self.member.host_address().ok_or(DropReason::NoRoute)?;
-            return Ok((own, Some(self.port_mac(Side::Inside))));
-        };
+    ) -> Result<(IpAddr, Option<MacAddr>), DropReason> {
+        let neighbour = self.neighbour_for(flow, destination)?;
         // No reply could return without an inside IPv6 address.
         if destination.is_ipv6() && self.v6.is_none() {
             return Err(DropReason::NoRoute);
         }
-        Ok((hop, self.inside_routes.neighbours.get(&hop.into()).copied()))
+        let Some(hop) = neighbour else {
+            let own = self.member.host_address().ok_or(DropReason::NoRoute)?;
+            return Ok((own.into(), Some(self.port_mac(Side::Inside))));
+        };
+        Ok((hop, self.inside_routes.neighbours.get(&hop).copied()))
     }
 
     /// Returns whether `address` lies behind a tunnel and any connection forwards to peers.
@@ -208,10 +245,7 @@ impl Tables {
     /// Returns whether `address` lies behind a tunnel, whether that is up or not.
     pub(crate) fn is_behind_tunnel(&self, address: IpAddr) -> bool {
         let Some(width) = self.access.book().peer_width(address) else { return false };
-        let is_inside = self
-            .inside_routes
-            .hosts
-            .is_some_and(|hosts| hosts.contains(address) && u128::from(hosts.host_bits()) < width);
+        let is_inside = self.inside_routes.network_of(address).is_some_and(|it| it.span() < width);
         is_forwarded(address)
             && !is_inside
             && !self.serves(address)
@@ -269,19 +303,36 @@ mod tests {
         Tables { common, inside, inside_routes, ..Tables::empty() }
     }
 
-    fn hops(tables: &Tables, destinations: &[&str]) -> Vec<Result<Ipv4Addr, DropReason>> {
+    fn hops(tables: &Tables, destinations: &[&str]) -> Vec<Result<IpAddr, DropReason>> {
         destinations.iter().map(|text| tables.inside_hop(text.parse().unwrap())).collect()
     }
 
     #[test]
     fn inside_routes_reach_on_link_hosts_directly_and_others_through_the_default_router() {
         let ends = ["192.0.2.53", "203.0.113.9", "2001:db8:9::1"];
-        let host = Ok(Ipv4Addr::new(192, 0, 2, 53));
-        let (gateway, nobody) = (Ok(GATEWAY), Err(DropReason::NoRoute));
+        let host = Ok(IpAddr::from([192, 0, 2, 53]));
+        let (gateway, nobody) = (Ok(IpAddr::V4(GATEWAY)), Err(DropReason::NoRoute));
         assert_eq!(hops(&tables(true, Some(GATEWAY)), &ends), [host, gateway, gateway]);
         assert_eq!(hops(&tables(false, Some(GATEWAY)), &ends), [gateway; 3]);
         assert_eq!(hops(&tables(true, None), &ends), [host, nobody, nobody]);
         assert_eq!(hops(&tables(false, None), &ends), [Err(DropReason::NotForUs); 3]);
+    }
+
+    #[test]
+    fn ipv6_reaches_on_link_hosts_directly_and_others_through_its_own_router() {
+        let ends = ["fd00::53", "2001:db8:1::53", "2001:db8:9::1", "203.0.113.9"];
+        let [local, global] = [ends[0], ends[1]].map(|it| it.parse::<IpAddr>().unwrap());
+        let router: Ipv6Addr = "fe80::1".parse().unwrap();
+        let mut tables = tables(true, Some(GATEWAY));
+        tables.inside_routes.hosts_v6 =
+            [local, global].map(|address| Prefix { address, length: 64 }).into();
+
+        let (v4, v6) = (Ok(IpAddr::V4(GATEWAY)), Ok(IpAddr::V6(router)));
+        assert_eq!(hops(&tables, &ends), [Ok(local), Ok(global), v4, v4]);
+        tables.inside_routes.gateway_v6 = Some(router);
+        assert_eq!(hops(&tables, &ends), [Ok(local), Ok(global), v6, v4]);
+        tables.inside_routes.gateway = None;
+        assert_eq!(hops(&tables, &ends), [Ok(local), Ok(global), v6, Err(DropReason::NoRoute)]);
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl Tables {
     /// Returns the Ethernet header for packets that are routed to `destination`.
     fn link_to(&self, destination: Ipv4Addr, connection: PackedFlow) -> Option<[u8; HEADER_LEN]> {
         let hop = self.neighbour_for(&Flow::V4(connection.key()), destination.into()).ok()??;
-        Some(link(self, *self.inside_routes.neighbours.get(&hop.into())?, TYPE_IPV4))
+        Some(link(self, *self.inside_routes.neighbours.get(&hop)?, TYPE_IPV4))
     }
 }
 

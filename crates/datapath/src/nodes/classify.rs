@@ -21,7 +21,7 @@ use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{
     FastPathHeader, FastPathHeaderV6, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, PackedMac,
-    Side, WireError, esp, icmp, ipv4, ipv6, ndp, packet_for, probe, udp,
+    Side, WireError, esp, icmp, ipv4, ipv6, mld, ndp, packet_for, probe, udp,
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -428,7 +428,7 @@ pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason
         (TYPE_IPV4, _) => checked_packet(ethernet.payload())?.destination() == tables.inside,
         (TYPE_IPV6, Some(own)) => match link_v6(frame, tables, Side::Inside, LeaseState::Valid)? {
             LinkV6::Packet(packet) => packet.destination() == own.inside,
-            LinkV6::Neighbour(_) => return Err(DropReason::NdpIgnored),
+            LinkV6::Neighbour(_) | LinkV6::MldQuery => return Err(DropReason::NdpIgnored),
             LinkV6::NoLease(reason) => return Err(reason),
         },
         (other, _) => return Err(foreign(other)),
@@ -481,12 +481,13 @@ const fn foreign(ether_type: u16) -> DropReason {
 /// The link-layer classification of an IPv6 frame.
 pub(crate) enum LinkV6<'a> {
     Neighbour(ndp::Repr),
+    MldQuery,
     NoLease(DropReason),
     Packet(ipv6::View<'a>),
 }
 
-/// Classifies an IPv6 frame as neighbour discovery or as a packet for us, which requires a valid
-/// lease.
+/// Classifies an IPv6 frame as neighbour discovery, as an MLD query, or as a packet for us, which
+/// requires a valid lease.
 pub(crate) fn link_v6<'a>(
     frame: &'a [u8],
     tables: &Tables,
@@ -504,7 +505,11 @@ pub(crate) fn link_v6<'a>(
         return Ok(LinkV6::Neighbour(message));
     }
     if destination.is_group() {
-        return Err(DropReason::NotUnicast);
+        if !mld::is_query(&packet) {
+            return Err(DropReason::NotUnicast);
+        }
+        mld::Query::parse(&packet).map_err(|_| DropReason::IcmpMalformed)?;
+        return Ok(LinkV6::MldQuery);
     }
     Ok(lease.refusal().map_or(LinkV6::Packet(packet), LinkV6::NoLease))
 }

@@ -4,7 +4,8 @@
 //! ```text
 //!            solicitation for the inside address -----> answered under a lease (RFC 4861, 7.2.4)
 //!   frame -> another host advertises that address ----> to the controller, which defends it
-//!            advertisement of a target or member -----> to the controller
+//!            advertisement of a next hop or member ---> to the controller
+//!            MLD query -------------------------------> to the controller
 //!            no valid lease --------------------------> dropped, forwarded or held
 //!            to the inside address -------------------> Echo
 //!            to anywhere else ------------------------> `outbound`, as one burst
@@ -29,6 +30,7 @@ use std::net::Ipv6Addr;
 enum FromInside {
     Outbound(PackedFlowV6, InnerPacket),
     Neighbour(ndp::Repr),
+    MldQuery,
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
@@ -43,6 +45,7 @@ fn classify(
 ) -> Result<FromInside, DropReason> {
     let packet = match link_v6(frame, tables, Side::Inside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromInside::Neighbour(message)),
+        LinkV6::MldQuery => return Ok(FromInside::MldQuery),
         LinkV6::NoLease(reason) => return Ok(FromInside::NoLease(reason)),
         LinkV6::Packet(packet) => packet,
     };
@@ -85,6 +88,10 @@ impl<P: Port> Nodes<P> {
                 Ok(())
             }
             Ok(FromInside::Neighbour(message)) => self.neighbour(context, &buf, own, message),
+            Ok(FromInside::MldQuery) => {
+                self.punt_mld_query(context, Side::Inside, buf.bytes());
+                Ok(())
+            }
             Ok(FromInside::Echo) => self.answer_echo_v6(context, Side::Inside, &buf),
             Err(reason) => Err(reason),
         };
@@ -113,6 +120,7 @@ impl<P: Port> Nodes<P> {
         let is_answer = is_advertisement
             && (is_from_member
                 || context.tables.targets.has_address(target.into())
+                || context.tables.inside_routes.neighbours.contains_key(&target.into())
                 || context.tables.bgp_neighbours.contains(&target.into()));
         let is_leased =
             !is_advertisement && context.tables.inside_routes.leased.contains(target.into());

@@ -4,6 +4,7 @@
 //! ```text
 //!            solicitation for the common address -----> answered under a lease (RFC 4861, 7.2.4)
 //!   frame -> a neighbour's MAC address ---------------> to the controller, even without a lease
+//!            MLD query -------------------------------> to the controller, even without a lease
 //!            no valid lease --------------------------> dropped, forwarded or held
 //!            to the common address -------------------> Esp | Ike | Echo | Fragment | PacketTooBig
 //! ```
@@ -33,6 +34,7 @@ enum FromOutsideV6 {
     PacketTooBig,
     Ike,
     Neighbour(ndp::Repr),
+    MldQuery,
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
@@ -42,6 +44,7 @@ enum FromOutsideV6 {
 fn classify(frame: &[u8], tables: &Tables, lease: LeaseState) -> Result<FromOutsideV6, DropReason> {
     let packet = match link_v6(frame, tables, Side::Outside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromOutsideV6::Neighbour(message)),
+        LinkV6::MldQuery => return Ok(FromOutsideV6::MldQuery),
         LinkV6::NoLease(reason) => return Ok(FromOutsideV6::NoLease(reason)),
         LinkV6::Packet(packet) => packet,
     };
@@ -109,6 +112,10 @@ impl<P: Port> Nodes<P> {
                 Ok(())
             }
             Ok(FromOutsideV6::Neighbour(message)) => self.outside_neighbour(context, &buf, message),
+            Ok(FromOutsideV6::MldQuery) => {
+                self.punt_mld_query(context, Side::Outside, buf.bytes());
+                Ok(())
+            }
             Ok(FromOutsideV6::Echo) => self.answer_echo_v6(context, Side::Outside, &buf),
             Ok(FromOutsideV6::NoLease(reason)) => {
                 self.without_lease(context, Side::Outside, buf, reason);

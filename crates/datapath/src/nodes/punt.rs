@@ -66,6 +66,11 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, [(0, mac), (0, mac), (address, 0), (address, mac)], frame);
     }
 
+    /// Passes the controller an MLD query. Standbys answer too, so it needs no lease.
+    pub(crate) fn punt_mld_query(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
+        self.punt_neighbour(context, side, frame, source_of(frame), false);
+    }
+
     /// Passes the controller an IPv4 packet that is to be delivered to the kernel.
     pub(crate) fn punt_to_kernel(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         let source = source_of(frame);
@@ -205,7 +210,7 @@ fn is_next_hop(tables: &Tables, side: Side, address: IpAddr) -> bool {
                 || tables.further_commons.iter().any(|further| further.gateway == Some(address))
         }
         Side::Inside => {
-            tables.inside_routes.gateway.map(IpAddr::from) == Some(address)
+            tables.inside_routes.router_for(address) == Some(address)
                 || tables.targets.has_address(address)
                 || tables.bgp_neighbours.contains(&address)
         }

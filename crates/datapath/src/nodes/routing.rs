@@ -113,7 +113,13 @@ impl<P: Port> Nodes<P> {
     ) -> Result<MacAddr, DropReason> {
         let (hop, mac_address) = context.tables.route_of(connection, destination)?;
         if mac_address.is_none() {
-            self.events.resolve(Side::Inside, hop.into(), context.now, context.counters);
+            let (now, counters) = (context.now, context.counters);
+            match connection.addresses() {
+                (IpAddr::V6(peer), _) if hop == destination => {
+                    self.events.resolve_host_v6(peer, hop, now, counters);
+                }
+                _ => self.events.resolve(Side::Inside, hop, now, counters),
+            }
         }
         mac_address.ok_or(DropReason::NeighbourUnresolved)
     }

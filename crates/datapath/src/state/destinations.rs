@@ -47,7 +47,7 @@ impl Tables {
             return Destination::Other;
         }
         let Ok((hop, Some(mac))) = self.route_of(flow, to) else { return Destination::Other };
-        let source_nat = if to.is_ipv6() || self.member.host_address() == Some(hop) {
+        let source_nat = if to.is_ipv6() || self.member.is_host(hop) {
             SourceNat::Never
         } else if self.is_behind_tunnel(to) {
             SourceNat::UnlessExempt

@@ -16,7 +16,7 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 7);
 const NETWORK: Prefix = Prefix { address: std::net::IpAddr::V4(SERVER), length: 24 };
 
 fn close_route(bench: &mut Bench) {
-    let route = MachineRoute { network: SERVER, length: 32, next_hop: NextHop::Closed };
+    let route = MachineRoute { network: SERVER.into(), length: 32, next_hop: NextHop::Closed };
     let routes = Some(Arc::new(MachineRoutes::new(vec![route])));
     bench.tables.host = Some(Box::new(HostTable { routes, ..HostTable::default() }));
 }

@@ -222,7 +222,7 @@ fn peers_reach_the_members_machines_on_a_shared_interface_but_not_the_cluster_po
     let routes = [
         ([172, 17, 0, 1], 32, NextHop::Local),
         ([172, 17, 0, 0], 16, NextHop::Kernel),
-        ([172, 17, 8, 0], 24, NextHop::Router(HOST)),
+        ([172, 17, 8, 0], 24, NextHop::Router(HOST.into())),
         ([172, 17, 9, 0], 24, NextHop::Closed),
         ([192, 0, 0, 0], 16, NextHop::Kernel),
         ([169, 0, 0, 0], 8, NextHop::Kernel),

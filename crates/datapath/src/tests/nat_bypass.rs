@@ -61,7 +61,7 @@ fn machine_and_errors_about_a_service_reach_a_translated_peer() {
 #[test]
 fn machines_other_network_reaches_a_translated_peer_only_through_the_kernel() {
     let (mut bench, host) = (Bench::with_source_nat(), Ipv4Addr::new(192, 168, 7, 2));
-    let route = MachineRoute { network: host, length: 32, next_hop: NextHop::Kernel };
+    let route = MachineRoute { network: host.into(), length: 32, next_hop: NextHop::Kernel };
     let routes = Some(Arc::new(MachineRoutes::new(vec![route])));
     bench.tables.member.v4 = [Some(Ipv4Addr::new(192, 0, 2, 2)); 2];
     bench.tables.member.is_shared = [true; 2];

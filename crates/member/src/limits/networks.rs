@@ -50,6 +50,12 @@ pub const NEXT_HOP_CHECK_MS: u64 = 5_000;
 /// minutes (RFC 3810, 9.4).
 pub const MLD_REPORT_MS: u64 = 60_000;
 
+/// The minimum interval between the answers to MLD queries. A querier waits at least a second.
+pub const MLD_ANSWER_PAUSE_MS: u64 = 500;
+
+/// The time for which an MLDv1 query keeps the reports in that version (RFC 3810, 9.12).
+pub const MLD_V1_QUERIER_MS: u64 = 260_000;
+
 /// The interval at which the next hops of departed peers are removed.
 pub const NEXT_HOP_REVIEW_MS: u64 = 60_000;
 

@@ -166,7 +166,7 @@ impl Member {
     /// Applies the parts of a new `[addresses]` section that need no restart.
     pub(crate) fn use_addresses(&mut self, now: Nanos, new: Addresses) {
         let Some(traffic) = &mut self.cx.config.traffic else { return };
-        traffic.update_routers_of_targets();
+        traffic.update_routers_of_targets(&self.tables.machine_routes);
         let used = &mut traffic.addresses;
         let (common, moved_by) = (new.common, new.moved_by);
         let is_renumbered = used.is_one_network()

@@ -7,8 +7,8 @@ use holdfast_packet::frame::parse_ip;
 use holdfast_packet::path_test;
 use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::{
-    MacAddr, WireError, arp, ethernet, fragment, fragment_v6, frame, ipv4, ipv6, ndp, probe, tcp,
-    udp,
+    MacAddr, WireError, arp, ethernet, fragment, fragment_v6, frame, ipv4, ipv6, mld, ndp, probe,
+    tcp, udp,
 };
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,6 +21,8 @@ pub(crate) enum Punted {
     ProbeReply(MacAddr, u32),
     /// An IPv6 neighbour solicitation or advertisement.
     Neighbour(ndp::Repr),
+    /// A query for the listeners of IPv6 multicast groups.
+    MldQuery(mld::Query),
     /// An IKE message for a common address, with its source MAC address.
     Ike(Datagram, MacAddr),
     /// An IP packet with a TCP segment, and its source. Workers pass these on only for BGP.
@@ -104,6 +106,9 @@ fn over_ipv6(
 ) -> Option<Punted> {
     if ndp::is_message(packet) {
         return ndp::Repr::parse(packet).ok().map(Punted::Neighbour);
+    }
+    if mld::is_query(packet) {
+        return mld::Query::parse(packet).ok().map(Punted::MldQuery);
     }
     let (source, destination) = (packet.source(), packet.destination());
     let is_ours = addresses.commons().any(|own| own == destination);
@@ -223,6 +228,7 @@ mod tests {
             more_services: Arc::default(),
             inside_hosts: None,
             inside_gateway: None,
+            inside_gateway_v6: None,
             outside_prefix: Prefix { address: v4.into(), length: 24 },
             gateway: None,
             outside_v6: Some(OutsideV6 { common: v6, prefix, gateway: None }),

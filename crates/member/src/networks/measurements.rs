@@ -68,13 +68,13 @@ struct Route {
     source: IpAddr,
     /// The member's own address with which the test is compared.
     twin: Option<IpAddr>,
-    hop: Ipv4Addr,
+    hop: IpAddr,
     /// The first and the last port to which peers are translated at `source`.
     nat_ports: (u16, u16),
 }
 
 impl Route {
-    fn new(traffic: &Traffic, side: Side, source: IpAddr, hop: Ipv4Addr) -> Self {
+    fn new(traffic: &Traffic, side: Side, source: IpAddr, hop: IpAddr) -> Self {
         let of_port = traffic.own.v6_on(Side::Outside).filter(|_| traffic.is_one_port);
         let own = match source {
             IpAddr::V4(_) => traffic.own.v4_on(side).map(IpAddr::V4),
@@ -82,7 +82,7 @@ impl Route {
         };
 
         // The kernel would drop a packet from its own address.
-        let twin = own.filter(|it| *it != source && traffic.own.host_address() != Some(hop));
+        let twin = own.filter(|it| *it != source && !traffic.own.is_host(hop));
         let nat_ports = traffic.nat_ports(source).into_inner();
         Self { side, source, twin, hop, nat_ports }
     }
@@ -97,9 +97,9 @@ struct Request {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hop {
-    Via(Ipv4Addr),
+    Via(IpAddr),
     /// The packet goes untranslated to the kernel of the machine with this address.
-    Kernel(Ipv4Addr),
+    Kernel(IpAddr),
     /// The gateway itself handles or drops the packet.
     Local,
     Missing,
@@ -140,23 +140,24 @@ impl Measurements {
     /// Returns the paths to test.
     fn routes(&self, traffic: &Traffic, machine: &MachineRoutes) -> BTreeMap<Ends, Route> {
         let (all, plan) = (&traffic.addresses, &traffic.lookups.measurements);
-        let routers = plan
-            .routed
-            .iter()
-            .filter_map(|it| Some((Role::Router, IpAddr::V4(all.inside_gateway?), it, None)));
+        let origins_for =
+            |host: IpAddr| if host.is_ipv4() { &plan.routed } else { &plan.routed_v6 };
+        let routers = traffic.inside_routes(machine).routers().flat_map(|router| {
+            origins_for(router).iter().map(move |it| (Role::Router, router, it, None))
+        });
         let servers = plan
             .dns
             .iter()
             .map(|((origin, server), pool)| (Role::Dns, *server, origin, Some(pool)));
         let hosts = all.probes.hosts.iter().flat_map(|host| {
-            let origins = if host.is_ipv4() { &plan.routed } else { &plan.routed_v6 };
-            origins.iter().map(move |it| (Role::Host, *host, it, plan.pools.keys().next()))
+            origins_for(*host)
+                .iter()
+                .map(move |it| (Role::Host, *host, it, plan.pools.keys().next()))
         });
         let mut routes = BTreeMap::new();
         // A cloud can take the address away again after the hook has moved it.
-        if let Some(hop) = all.gateway.filter(|_| all.moved_by == MovedBy::Hook) {
-            let ends =
-                Ends { role: Role::Router, host: hop.into(), origin: Origin::Address(all.common) };
+        if let Some(hop) = all.gateway.filter(|_| all.moved_by == MovedBy::Hook).map(IpAddr::V4) {
+            let ends = Ends { role: Role::Router, host: hop, origin: Origin::Address(all.common) };
             routes.insert(ends, Route::new(traffic, Side::Outside, all.common.into(), hop));
         }
         for (role, host, origin, pool) in
@@ -260,29 +261,32 @@ fn inside_hop(traffic: &Traffic, machine: &MachineRoutes, address: IpAddr) -> Ho
         || address.is_loopback()
         || Side::ALL.into_iter().any(|it| traffic.own.has(it, address))
         || all.commons().chain(all.floating(Side::Inside)).any(|it| it == address);
-    let host = match address {
-        IpAddr::V4(host) => host,
-        IpAddr::V6(host) if is_local || host.is_unicast_link_local() || all.v6.is_none() => {
-            return Hop::Local;
-        }
-        // IPv6 uses the MAC address of the IPv4 router.
-        IpAddr::V6(_) => return all.inside_gateway.map_or(Hop::Missing, Hop::Via),
+    let is_link_local = match address {
+        IpAddr::V4(host) => host.is_link_local(),
+        IpAddr::V6(_) if all.v6.is_none() => return Hop::Local,
+        IpAddr::V6(host) => host.is_unicast_link_local(),
     };
-    let kernel = traffic.own.host_address().map_or(Hop::Local, Hop::Kernel);
-    let network = all.inside_hosts.filter(|it| it.contains(address));
-    let route = machine.to(host).filter(|route| {
+
+    let inside = traffic.inside_routes(machine);
+    let router = inside.router_for(address);
+    let kernel = traffic.own.host_address().map_or(Hop::Local, |own| Hop::Kernel(own.into()));
+    let route = machine.to(address).filter(|route| {
         (all.nat.machine_networks || route.next_hop == NextHop::OtherVpn)
-            && network.is_none_or(|it| it.length < route.length)
+            && inside.network_of(address).is_none_or(|it| it.length < route.length)
     });
     match route.map(|it| it.next_hop) {
-        _ if kernel == Hop::Kernel(host) && (!is_service || traffic.targets.is_empty()) => kernel,
-        _ if is_local || host.is_link_local() => Hop::Local,
+        _ if kernel == Hop::Kernel(address) && (!is_service || traffic.targets.is_empty()) => {
+            kernel
+        }
+        // Peers cannot address an IPv6 router at its link-local address, but the test can.
+        _ if is_link_local && address.is_ipv6() && router == Some(address) => Hop::Via(address),
+        _ if is_local || is_link_local => Hop::Local,
         Some(NextHop::Closed | NextHop::OtherVpn) => Hop::Local,
         Some(NextHop::Local | NextHop::Kernel) => kernel,
         Some(NextHop::Router(router)) => Hop::Via(router),
-        Some(NextHop::OnLink) => Hop::Via(host),
-        None if all.is_hop_inside(address) => Hop::Via(host),
-        None => all.inside_gateway.map_or(Hop::Missing, Hop::Via),
+        Some(NextHop::OnLink) => Hop::Via(address),
+        None if inside.is_hop(address) => Hop::Via(address),
+        None => router.map_or(Hop::Missing, Hop::Via),
     }
 }
 
@@ -338,8 +342,8 @@ impl Member {
             if enters_tunnel(&ends, route, |flow| tables.policy(flow).is_some()) {
                 continue;
             }
-            if traffic.own.host_address() != Some(route.hop) {
-                networks.on(route.side).want(now, route.hop.into(), Interest::NextHop);
+            if !traffic.own.is_host(route.hop) {
+                networks.on(route.side).want(now, route.hop, Interest::NextHop);
             }
 
             let pause_ms = match ends.role {
@@ -382,8 +386,8 @@ impl Networks {
         let Route { side, source, twin, hop, .. } = route;
         let Request { nat_port, number, has_twins } = request;
         // A shared port passes frames for its own MAC address to the kernel.
-        let of_kernel = (traffic.own.host_address() == Some(hop)).then_some(own_mac);
-        let Some(to) = of_kernel.or_else(|| self.of(side).mac(hop.into())) else {
+        let of_kernel = traffic.own.is_host(hop).then_some(own_mac);
+        let Some(to) = of_kernel.or_else(|| self.of(side).mac(hop)) else {
             return Vec::new();
         };
 
@@ -412,7 +416,7 @@ impl Networks {
     }
 
     /// Reports full pools, and the paths that have failed.
-    pub(crate) fn measured_problems(&self, cx: &Context, add: &mut impl FnMut(Problem)) {
+    pub(crate) fn measured_problems(&self, add: &mut impl FnMut(Problem)) {
         let results = &self.measurements;
         results.missing_router.iter().cloned().for_each(&mut *add);
         for (host, source, route) in results.paths_with(Outcome::Failed) {
@@ -422,12 +426,13 @@ impl Networks {
             let (first, last) = route.nat_ports;
             add(Problem::nat_ports_blocked(host, source, format!("{first}-{last}")));
         }
-        // Unlike a ping, ARP cannot be filtered without stopping the traffic.
-        if let Some(router) = cx.config.addresses().and_then(|it| it.inside_gateway)
-            && self.inside.mac(router.into()).is_none()
-            && results.paths_with(Outcome::Unverified).any(|(.., it)| it.hop == router)
-        {
-            add(Problem::router_unresolved(router));
+        // Unlike a ping, ARP and neighbour discovery cannot be filtered without stopping the traffic.
+        for &router in &self.inside_routers {
+            if self.inside.mac(router).is_none()
+                && results.paths_with(Outcome::Unverified).any(|(.., it)| it.hop == router)
+            {
+                add(Problem::router_unresolved(router));
+            }
         }
         results.silences.iter().map(Silence::problem).for_each(&mut *add);
         let full = results.pools.iter().filter_map(|(name, it)| Some((name, it.exhausted?)));

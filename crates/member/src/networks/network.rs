@@ -1,6 +1,7 @@
 //! Handles the frames addressed to the member itself, and sends its ARP and neighbour discovery
 //! messages.
 
+use crate::config::Traffic;
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
@@ -86,6 +87,9 @@ impl Member {
             Punted::Neighbour(message) => sides.for_each(|side| {
                 networks.on_neighbour(cx, tables, succession, now, side, &message)
             }),
+            Punted::MldQuery(query) => {
+                sides.for_each(|side| networks.on_mld_query(cx, tables, now, side, query))
+            }
             Punted::Ike(..) if succession.keep_for_successor(&mut cx.out, side, frame) => {}
             Punted::Ike(datagram, host) if side == Side::Outside => {
                 self.on_ike(now, &datagram, host);
@@ -297,6 +301,8 @@ impl Networks {
         // A member in a different subnet has different neighbours.
         let reported =
             reported.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
+        let routes = cx.config.traffic.as_ref().map(|it| it.inside_routes(&tables.machine_routes));
+        let routes = routes.unwrap_or_default();
         for Neighbour { side, address, mac: host } in reported.collect::<Vec<_>>() {
             match host {
                 Some(host) => {
@@ -305,7 +311,7 @@ impl Networks {
                         self.shards.learn(cx, tables, now, address, host);
                     }
                     if side == Side::Inside
-                        && (cx.config.is_hop_inside(address) || tables.is_machine_hop(address))
+                        && (routes.is_hop(address) || tables.is_machine_hop(address))
                     {
                         self.keep_host(now, address);
                     }
@@ -425,27 +431,46 @@ impl Networks {
         }
     }
 
-    /// Sends MLD reports for the solicited-node groups of this member's own and floating addresses.
-    /// Standbys join too, so that snooping switches need not learn a successor first.
-    pub(crate) fn send_mld_reports(&mut self, cx: &mut Context, now: Nanos) {
-        self.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
+    /// Schedules the answers to an MLD query.
+    fn on_mld_query(
+        &mut self,
+        cx: &Context,
+        tables: &mut TablesKeeper,
+        now: Nanos,
+        side: Side,
+        query: mld::Query,
+    ) {
         let Some(traffic) = &cx.config.traffic else { return };
-        let reports = Side::ALL.map(|side| {
-            let host = traffic.port_macs.on(side);
-            let moving = traffic.addresses.floating(side);
-            let v6 =
-                moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
-            let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
-            if !own.is_empty() {
-                own.push(ndp::link_local(host));
-            }
-            let groups: BTreeSet<_> = own.into_iter().map(ndp::solicited_node).collect();
-            (side, host, groups.into_iter().collect::<Vec<_>>())
-        });
-        for (side, host, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty()) {
-            cx.out.transmit(side, mld::report(host, &groups).into_boxed_slice());
+        let concerns_us = query.group.is_none_or(|it| groups_on(traffic, side).contains(&it));
+        self.listeners[side.index()].on_query(now, query, concerns_us);
+        if side == Side::Inside {
+            tables.report_proxied(now, query);
         }
     }
+
+    /// Sends the MLD reports that are due. Standbys join the groups too, so that snooping switches need
+    /// not learn a successor first.
+    pub(crate) fn send_mld_reports(&mut self, cx: &mut Context, now: Nanos) {
+        for side in Side::ALL {
+            let Some(report) = self.listeners[side.index()].take_due(now) else { continue };
+            let Some(traffic) = &cx.config.traffic else { continue };
+            for frame in report.frames(traffic.port_macs.on(side), &groups_on(traffic, side)) {
+                cx.out.transmit(side, frame.into_boxed_slice());
+            }
+        }
+    }
+}
+
+/// Returns the solicited-node groups of this member's own and floating addresses on `side`.
+fn groups_on(traffic: &Traffic, side: Side) -> Vec<Ipv6Addr> {
+    let moving = traffic.addresses.floating(side);
+    let v6 = moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
+    let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
+    if !own.is_empty() {
+        own.push(ndp::link_local(traffic.port_macs.on(side)));
+    }
+    let groups: BTreeSet<_> = own.into_iter().map(ndp::solicited_node).collect();
+    groups.into_iter().collect()
 }
 
 /// Returns whether `address` is a floating address on `side`.

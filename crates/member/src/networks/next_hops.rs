@@ -66,7 +66,7 @@ impl Networks {
             self.outside.want(now, hop, Interest::NextHop);
         }
         let mut hosts = self.inside.answering(Interest::NextHop);
-        hosts.extend(addresses.inside_gateway.map(IpAddr::from));
+        hosts.extend(&self.inside_routers);
         self.inside.keep(Interest::NextHop, &hosts);
     }
 }

@@ -18,6 +18,8 @@ const BATCH_PAUSE_MS: u64 = 5;
 /// The pauses before the repeats of the announcements after a takeover, which make up for lost
 /// frames. Later passes cover only IPv6, whose multicast groups snooping switches would forget.
 const REPEAT_PAUSES_MS: [u64; 4] = [200, 1_000, 5_000, 30_000];
+/// The minimum pause between the passes that MLD queries cause.
+const QUERY_PAUSE_MS: u64 = 5_000;
 
 const FIRST: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const FIRST_V6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
@@ -38,11 +40,15 @@ pub(crate) struct Proxied {
     by_sa: BTreeMap<Spi, Vec<IpAddr>>,
     /// The number of Child SAs of each address.
     counts: BTreeMap<IpAddr, usize>,
+    /// The IPv6 addresses among them, each after its solicited-node group.
+    by_group: BTreeSet<(Ipv6Addr, Ipv6Addr)>,
     published: AddressSet,
     /// The keys of `counts` that this member has not announced since they were leased.
     unannounced: BTreeSet<IpAddr>,
     pass: Option<Pass>,
     next_batch: Nanos,
+    /// The earliest time of the next pass that answers an MLD query.
+    next_answer: Nanos,
 }
 
 impl Proxied {
@@ -54,6 +60,7 @@ impl Proxied {
             *count += 1;
             if *count == 1 {
                 self.published.set(*address, true);
+                self.by_group.extend(with_group(*address));
                 self.unannounced.insert(*address);
                 is_changed = true;
             }
@@ -68,6 +75,9 @@ impl Proxied {
                 _ => {
                     self.counts.remove(&address);
                     self.published.set(address, false);
+                    if let Some(entry) = with_group(address) {
+                        self.by_group.remove(&entry);
+                    }
                     self.unannounced.remove(&address);
                     is_changed = true;
                 }
@@ -78,6 +88,25 @@ impl Proxied {
 
     pub(super) fn addresses(&self) -> AddressSet {
         self.published.clone()
+    }
+
+    /// Has the addresses in a solicited-node group announced again.
+    pub(super) fn repeat_group(&mut self, group: Ipv6Addr) {
+        let last = Ipv6Addr::from_bits(u128::MAX);
+        let members = self.by_group.range((group, Ipv6Addr::UNSPECIFIED)..=(group, last));
+        self.unannounced.extend(members.take(BATCH_ADDRESSES).map(|(_, it)| IpAddr::V6(*it)));
+    }
+
+    /// Brings the next pass over all addresses forward, unless a pass is under way.
+    pub(super) fn repeat_all(&mut self, now: Nanos) {
+        let start = now.max(self.next_answer);
+        if let Some(pass) = &mut self.pass
+            && start < pass.start
+            && !self.by_group.is_empty()
+        {
+            pass.start = start;
+            self.next_answer = start.plus_ms(QUERY_PAUSE_MS);
+        }
     }
 
     /// Returns the time of the next announcements of a member that is the owner since `since`.
@@ -120,15 +149,26 @@ impl Pass {
     }
 }
 
+fn with_group(address: IpAddr) -> Option<(Ipv6Addr, Ipv6Addr)> {
+    let IpAddr::V6(address) = address else { return None };
+    Some((ndp::solicited_node(address), address))
+}
+
 /// Returns the frames that announce a peer's address at the owner's MAC addresses for IPv4 and
 /// IPv6. `port` is the MAC address of the port itself.
-pub(super) fn frames(address: IpAddr, [v4, v6]: [MacAddr; 2], port: MacAddr) -> [Box<[u8]>; 2] {
+pub(super) fn frames(
+    address: IpAddr,
+    [v4, v6]: [MacAddr; 2],
+    port: MacAddr,
+    report: mld::Report,
+) -> Vec<Box<[u8]>> {
     match address {
-        IpAddr::V4(address) => announce::frames(v4, address),
-        IpAddr::V6(address) => [
-            announce::frame_v6(v6, address, false),
-            mld::report(port, &[ndp::solicited_node(address)]).into_boxed_slice(),
-        ],
+        IpAddr::V4(address) => announce::frames(v4, address).into(),
+        IpAddr::V6(address) => {
+            let reports = report.frames(port, &[ndp::solicited_node(address)]);
+            let advertisement = std::iter::once(announce::frame_v6(v6, address, false));
+            advertisement.chain(reports.into_iter().map(Vec::into_boxed_slice)).collect()
+        }
     }
 }
 
@@ -158,6 +198,27 @@ mod tests {
         assert_eq!(known(&proxied), [true, true, false]);
         assert!(proxied.set(spi(3), Vec::new()));
         assert_eq!(known(&proxied), [true, false, false]);
+    }
+
+    #[test]
+    fn mld_queries_repeat_the_announcements_of_ipv6_addresses_at_a_limited_rate() {
+        let (mut proxied, since) = (Proxied::default(), Nanos::ZERO);
+        let [one, other] = [1, 2].map(|it| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, it));
+        let both = [one, other].map(IpAddr::V6);
+        proxied.set(spi(1), both.into());
+        while let Some(now) = proxied.due(since).filter(|it| it.ms() < 40_000) {
+            proxied.take_due(since, now);
+        }
+
+        let now = Nanos::from_secs(40);
+        proxied.repeat_group(ndp::solicited_node(other));
+        assert_eq!(proxied.take_due(since, now), [both[1]]);
+
+        let now = now.plus_secs(1);
+        proxied.repeat_all(now);
+        assert_eq!(proxied.take_due(since, now), both);
+        proxied.repeat_all(now.plus_secs(1));
+        assert_eq!(proxied.due(since), Some(now.plus_ms(QUERY_PAUSE_MS)));
     }
 
     #[test]

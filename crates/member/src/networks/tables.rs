@@ -592,7 +592,11 @@ impl TablesKeeper {
             inside_routes: InsideRoutes {
                 leased,
                 learned: self.routing.learned().clone(),
-                ..networks.inside_routes(addresses, succession.other_inside_addresses())
+                ..networks.inside_routes(
+                    traffic,
+                    &self.machine_routes,
+                    succession.other_inside_addresses(),
+                )
             },
             outside_mac: traffic.floating_macs(Side::Outside)[0],
             inside_mac: traffic.floating_macs(Side::Inside)[0],

@@ -1,10 +1,9 @@
 //! Follows the router and the IPv6 address of a shared interface while the member runs.
 
-use super::neighbours::Interest;
 use super::next_hops::NextHopReview;
 use crate::config::Traffic;
 use crate::member::Member;
-use holdfast_datapath::{FurtherCommon, OutsideV6};
+use holdfast_datapath::{FurtherCommon, MachineRoutes, OutsideV6};
 use holdfast_packet::{Nanos, Side};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -23,12 +22,15 @@ impl Traffic {
         self.addresses.outside_v6.filter(|it| !self.own.has(Side::Outside, it.common.into()))
     }
 
-    /// Gives the targets the present router. The parser knows only the router of the daemon's start.
-    pub(super) fn update_routers_of_targets(&mut self) {
-        if let Some(router) =
-            self.addresses.inside_gateway.filter(|_| self.addresses.is_one_network())
-        {
-            self.targets.iter_mut().filter_map(|it| it.behind.as_mut()).for_each(|it| *it = router);
+    /// Gives the targets the present routers. The parser knows only the machine's IPv4 router of the
+    /// daemon's start.
+    pub(super) fn update_routers_of_targets(&mut self, machine: &MachineRoutes) {
+        let (routes, is_one_network) =
+            (self.inside_routes(machine), self.addresses.is_one_network());
+        for target in self.targets.iter_mut().filter(|it| it.behind.is_some()) {
+            if is_one_network || target.address.is_ipv6() {
+                target.behind = routes.router_for(target.address).or(target.behind);
+            }
         }
     }
 
@@ -40,7 +42,6 @@ impl Traffic {
         let further = all.further_commons.iter();
         all.further_commons =
             further.map(|it| FurtherCommon { gateway: it.gateway.map(replace), ..*it }).collect();
-        self.update_routers_of_targets();
     }
 }
 
@@ -50,8 +51,6 @@ impl Member {
         let Some(traffic) = &mut cx.config.traffic else { return };
         if let Some(router) = uplink.router {
             traffic.use_router(router);
-            networks.inside.want(now, router.into(), Interest::NextHop);
-            networks.set_targets(now, &traffic.targets);
         }
         if traffic.floating_v6().is_none() {
             let address = uplink.v6.map(|it| it.common);
@@ -63,5 +62,17 @@ impl Member {
         networks.next_hop_review = NextHopReview::at(now);
         traffic.addresses.gateways().for_each(|it| networks.want_next_hop(now, it));
         tables.mark_changed();
+        if uplink.router.is_some() {
+            self.follow_inside_routers(now);
+        }
+    }
+
+    /// Resolves the inside routers after one has changed, and sends to the targets through them.
+    pub(super) fn follow_inside_routers(&mut self, now: Nanos) {
+        let Self { cx, networks, tables, .. } = self;
+        let Some(traffic) = &mut cx.config.traffic else { return };
+        traffic.update_routers_of_targets(&tables.machine_routes);
+        networks.want_inside_routers(now, traffic, &tables.machine_routes);
+        networks.set_targets(now, &traffic.targets);
     }
 }

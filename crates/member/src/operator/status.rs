@@ -341,7 +341,7 @@ impl Member {
     pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         self.succession.hook_problem(&self.cx, add);
         self.succession.balancer_problem(&self.cx).into_iter().for_each(&mut *add);
-        self.networks.measured_problems(&self.cx, add);
+        self.networks.measured_problems(add);
         self.target_problems(now, add);
         self.radius_problems(now, add);
         self.nat.problems(now, add);

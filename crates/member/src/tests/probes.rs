@@ -1,5 +1,7 @@
 //! Address conflicts and the owner's measurements, on a single member.
 
+mod ipv6_routes;
+
 use super::config;
 use crate::replacement::NewConfig;
 use crate::succession::config_digests::PeerDigests;
@@ -10,7 +12,7 @@ use holdfast_datapath::{AddressesV6, OutsideV6, Prefix, WorkerCommand, WorkerEve
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::frame::parse_ip;
-use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp, icmpv6, ipv4, ipv6, ndp};
+use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp, icmpv6, ipv4, ipv6, mld, ndp};
 use holdfast_replica::Recovered;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -39,6 +41,8 @@ struct Lan {
     contacts: BTreeSet<[IpAddr; 2]>,
     /// The ARP requests that the member has sent.
     questions: Vec<arp::Repr>,
+    /// The ICMPv6 type and the groups of each MLD report that the member has sent.
+    reports: Vec<(u8, Vec<Ipv6Addr>)>,
 }
 
 impl Lan {
@@ -72,6 +76,7 @@ impl Lan {
             open_ports: 0..=u16::MAX,
             contacts: BTreeSet::new(),
             questions: Vec::new(),
+            reports: Vec::new(),
         }
     }
 
@@ -95,6 +100,9 @@ impl Lan {
                 .neighbours
                 .contains(&it.target.into())
                 .then(|| it.answer(HOST).frame(Some(to), HOST).to_vec());
+        }
+        if let Some(it) = ipv6::View::parse(packet).ok().filter(mld::is_report) {
+            self.reports.push((it.payload()[0], mld::groups(&it).collect()));
         }
         let (source, host, protocol, message) =
             parse_ip(packet).filter(|it| !it.1.is_multicast())?;

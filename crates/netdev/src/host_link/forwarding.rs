@@ -9,7 +9,7 @@ use super::netfilter::Closed;
 use super::networks::MachineNetworks;
 use super::routes::reconcile;
 use super::rules::Rule;
-use super::{HOST_INTERFACE, netfilter};
+use super::{HOST_INTERFACE, netfilter, networks_v6};
 use crate::forwarded_ports::ForwardedPorts;
 use crate::netlink::{CREATE_OR_REPLACE, addresses, encode, exchange, index_of, message, name_of};
 use crate::sys::words;
@@ -62,11 +62,13 @@ impl Forwarding {
     /// Follows the machine's routes, and repairs what others have changed.
     pub(crate) fn review(&mut self, peers: &Peers) -> io::Result<()> {
         let Self { shared, own, closes_vpns, .. } = *self;
-        let MachineNetworks { routes, interfaces, .. } = match peers.reach_networks {
+        let MachineNetworks { mut routes, interfaces, .. } = match peers.reach_networks {
             reach if closes_vpns => MachineNetworks::with_vpns_closed(shared, own, reach)?,
             true => MachineNetworks::read(shared, own)?,
             false => MachineNetworks::default(),
         };
+        routes.extend(networks_v6::read(shared)?);
+        routes.sort_by_key(|it| it.length);
         self.routes = routes;
         let opened = self.open(&interfaces, peers);
         if self.table.is_none() {

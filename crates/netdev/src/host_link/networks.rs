@@ -2,6 +2,7 @@
 
 use super::routes::{MAIN, is_ours};
 use super::{HOST_INTERFACE, VpnRoute};
+use crate::Network;
 use crate::claims::supernets;
 use crate::netlink::{Route, index_of};
 use holdfast_packet::route::{MachineRoute, NextHop};
@@ -11,10 +12,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The limit on the routes that peers follow, for a machine with a full BGP table. The widest count.
-const ROUTES_MAX: usize = 16_384;
-const LOOPBACK: u32 = 1;
+pub(super) const ROUTES_MAX: usize = 16_384;
+pub(super) const LOOPBACK: u32 = 1;
 
-/// The machine's local and main routing tables.
+/// The machine's local and main IPv4 routing tables.
 #[derive(Debug, Default)]
 pub struct MachineNetworks {
     /// One route for each destination, the widest first.
@@ -54,7 +55,7 @@ impl MachineNetworks {
                 libc::RTN_LOCAL => NextHop::Local,
                 _ if route.gateway == Some(Ipv4Addr::UNSPECIFIED) => NextHop::Kernel,
                 libc::RTN_UNICAST if route.interface == shared && source.unwrap_or(own) == own => {
-                    route.gateway.map_or(NextHop::OnLink, NextHop::Router)
+                    route.gateway.map_or(NextHop::OnLink, |it| NextHop::Router(it.into()))
                 }
                 libc::RTN_UNICAST => NextHop::Kernel,
                 _ => NextHop::Closed,
@@ -67,8 +68,12 @@ impl MachineNetworks {
                     route.interface
                 });
             }
-            networks.routes.push(MachineRoute { network, length: route.to.prefix_len(), next_hop });
+            networks.routes.push(machine_route(route.to, next_hop));
         }
         Ok(networks)
     }
+}
+
+pub(super) fn machine_route(to: Network, next_hop: NextHop) -> MachineRoute {
+    MachineRoute { network: to.addr(), length: to.prefix_len(), next_hop }
 }

@@ -7,7 +7,7 @@
 //! The rules and their tables only say where the kernel's choice can change. The kernel itself is
 //! asked for the choice, at one address of each such network.
 
-use super::networks::MachineNetworks;
+use super::networks::{MachineNetworks, machine_route};
 use super::routes::{MAIN, is_ours};
 use super::rules::{HOSTS, Policy, TRANSIT};
 use crate::claims::supernets;
@@ -52,7 +52,7 @@ impl MachineNetworks {
     pub fn with_vpns_closed(shared: u32, own: Ipv4Addr, reach_networks: bool) -> io::Result<Self> {
         let main = KernelRoute::dump(libc::AF_INET, &[(libc::RTA_TABLE, &MAIN.to_ne_bytes())])?;
         let mut networks = Self::read(shared, own)?;
-        let destination = |it: &MachineRoute| Network::new_assert(it.network.into(), it.length);
+        let destination = |it: &MachineRoute| Network::new_assert(it.network, it.length);
         let mut hops: BTreeMap<_, _> =
             networks.routes.iter().map(|it| (destination(it), it.next_hop)).collect();
 
@@ -91,7 +91,7 @@ impl MachineNetworks {
             };
             hops.insert(network, NextHop::OtherVpn);
             let route = machine_route(network, NextHop::OtherVpn);
-            networks.vpns.extend(route.map(|route| VpnRoute { route, interface }));
+            networks.vpns.push(VpnRoute { route, interface });
         }
 
         if !reach_networks {
@@ -101,15 +101,10 @@ impl MachineNetworks {
                     && matches!(hop, NextHop::OtherVpn | NextHop::Router(_) | NextHop::OnLink)
             });
         }
-        networks.routes = hops.into_iter().filter_map(|(to, hop)| machine_route(to, hop)).collect();
+        networks.routes = hops.into_iter().map(|(to, hop)| machine_route(to, hop)).collect();
         networks.routes.sort_by_key(|it| it.length);
         Ok(networks)
     }
-}
-
-fn machine_route(to: Network, next_hop: NextHop) -> Option<MachineRoute> {
-    let IpAddr::V4(network) = to.addr() else { return None };
-    Some(MachineRoute { network, length: to.prefix_len(), next_hop })
 }
 
 /// Returns the networks that the machine's policy routing may treat specially, and those of the peers.
@@ -131,8 +126,8 @@ fn policy_networks() -> io::Result<(BTreeSet<Network>, BTreeSet<Network>)> {
 
 /// Returns an address of `network` that none of the narrower `known` networks contains.
 fn own_address_of(network: Network, known: &BTreeSet<Network>) -> Option<Ipv4Addr> {
-    let whole = machine_route(network, NextHop::Closed)?;
-    let mut host = if network == HALVES[0] { INTERNET_HOST } else { whole.network };
+    let Network::V4(whole) = network else { return None };
+    let mut host = if network == HALVES[0] { INTERNET_HOST } else { whole.addr() };
 
     for _ in 0..SKIPS_MAX {
         let around = supernets(IpAddr::V4(host).into());
@@ -140,9 +135,9 @@ fn own_address_of(network: Network, known: &BTreeSet<Network>) -> Option<Ipv4Add
             around.filter(|it| it.prefix_len() > network.prefix_len() && known.contains(it));
         let Some(taken) = narrower.next() else { return Some(host) };
 
-        let taken = machine_route(taken, NextHop::Closed)?;
-        let last = taken.network.to_bits() | taken.span();
-        host = last.checked_add(1).map(Ipv4Addr::from_bits).filter(|it| whole.contains(*it))?;
+        let Network::V4(taken) = taken else { return None };
+        let last = taken.broadcast().to_bits();
+        host = last.checked_add(1).map(Ipv4Addr::from_bits).filter(|it| whole.contains(it))?;
     }
     None
 }
@@ -187,7 +182,7 @@ impl Exits {
         if route.interface == self.shared {
             return match route.router {
                 None => Exit::Shared(NextHop::OnLink),
-                Some(IpAddr::V4(router)) => Exit::Shared(NextHop::Router(router)),
+                Some(router @ IpAddr::V4(_)) => Exit::Shared(NextHop::Router(router)),
                 Some(IpAddr::V6(_)) => Exit::Other,
             };
         }

@@ -99,8 +99,16 @@ impl KernelRoute {
     /// rules, or `None` if the host is unreachable. No packet is sent.
     #[must_use]
     pub fn to(host: Ipv4Addr) -> Option<Self> {
-        let destination = [(libc::RTA_DST, &host.octets()[..])];
-        let request = message(libc::RTM_GETROUTE, 0, &head(libc::AF_INET, 32), &destination);
+        Self::to_any(host.into())
+    }
+
+    /// Works like [`Self::to`] for a host of either IP version.
+    pub(crate) fn to_any(host: IpAddr) -> Option<Self> {
+        let (head, octets) = match host {
+            IpAddr::V4(host) => (head(libc::AF_INET, 32), host.octets().to_vec()),
+            IpAddr::V6(host) => (head(libc::AF_INET6, 128), host.octets().to_vec()),
+        };
+        let request = message(libc::RTM_GETROUTE, 0, &head, &[(libc::RTA_DST, &octets[..])]);
         Self::parse(exchange(&request).ok()?.first()?)
     }
 

@@ -153,7 +153,7 @@ fn routes_that_appear_later_get_their_next_hops() {
     machine.review(true);
     for (to, expected) in [
         ("192.0.2.0/24", Some(NextHop::OnLink)),
-        ("10.2.0.0/24", Some(NextHop::Router(NEIGHBOUR))),
+        ("10.2.0.0/24", Some(NextHop::Router(NEIGHBOUR.into()))),
         ("10.3.0.0/24", Some(NextHop::Kernel)),
         ("10.5.0.0/24", Some(NextHop::Kernel)),
         ("10.114.0.2/32", Some(NextHop::Local)),

@@ -98,7 +98,7 @@ section! {
         omission: Harmless, change: Restart;
 
     /// The directly connected IPv6 network on the inside. IPv6 targets outside this prefix are
-    /// reached through `inside_gateway`.
+    /// reached through the router.
     INSIDE_PREFIX_IPV6 => name: "inside_prefix_ipv6", kind: Text, values: "IPv6 prefix",
         default: Derived("every IPv6 target is on-link"), content: Public, access: Destinations,
         omission: Harmless, change: Restart;
@@ -108,10 +108,16 @@ section! {
     INSIDE_GATEWAY => name: "inside_gateway", kind: Text, values: "IPv4 address", default: Unset,
         content: Public, access: Destinations, omission: Harmless, change: Restart;
 
+    /// The IPv6 router on the inside network, which may be a link-local address. It requires
+    /// `inside_prefix_ipv6`. See [IPv6 routes](access.md#ipv6-routes).
+    INSIDE_GATEWAY_IPV6 => name: "inside_gateway_ipv6", kind: Text, values: "IPv6 address",
+        default: Derived("a shared interface's IPv6 default router, otherwise the IPv4 router"),
+        content: Public, access: Destinations, omission: Harmless, change: Restart;
+
     /// Lets peers reach the hosts on the inside network, such as a DNS server. This includes the
     /// targets' own addresses, but not those of the members.
     INSIDE_HOSTS => name: "inside_hosts", kind: Boolean, values: "",
-        default: Sampled("true if inside_gateway is set or inside is not, otherwise false",
+        default: Sampled("true if inside_gateway or inside_gateway_ipv6 is set or inside is not, otherwise false",
             "false"), content: Public, access: Destinations, omission: Widens,
         change: Restart;
 

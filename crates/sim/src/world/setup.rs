@@ -494,6 +494,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 more_services: if setup.phones { [SERVICE.into()].into() } else { Arc::default() },
                 inside_hosts: setup.phones.then(|| Prefix { address: INSIDE.into(), length: 24 }),
                 inside_gateway: setup.phones.then_some(GATEWAY),
+                inside_gateway_v6: None,
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: (setup.swarm_peers > 0).then_some(super::swarm::ROUTER),
                 outside_v6: setup.outside_v6.then(outside_v6),

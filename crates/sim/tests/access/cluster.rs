@@ -67,10 +67,10 @@ fn machine_routes() -> Arc<MachineRoutes> {
     let routes = MACHINE_ROUTES.map(|(to, leads)| {
         let next_hop = match leads {
             Leads::OtherInterface => NextHop::Kernel,
-            Leads::SecondRouter => NextHop::Router(HOST),
+            Leads::SecondRouter => NextHop::Router(HOST.into()),
             Leads::Nowhere => NextHop::Closed,
         };
-        MachineRoute { network: to.nth(0), length: to.length(), next_hop }
+        MachineRoute { network: to.nth(0).into(), length: to.length(), next_hop }
     });
     Arc::new(MachineRoutes::new(routes.into()))
 }

@@ -66,7 +66,7 @@ impl Measurements {
         let silent = self.silent_hosts(|ends, route| {
             let is_from_group = group.origins.contains(&ends.origin)
                 || has_any_nat && matches!(ends.origin, Origin::Address(_))
-                || traffic.own.host_address() == Some(route.hop);
+                || traffic.own.is_host(route.hop);
             ends.role == Role::Dns && is_from_group && group.servers.contains(&ends.host)
         })?;
 

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::succession::Succession;
 use crate::{Connection, Member};
 use holdfast_datapath::{ConnectionNetworks, HostTable, LearnedAddresses, MachineRoutes};
+use holdfast_packet::Nanos;
 use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,17 +18,21 @@ impl Member {
     }
 
     /// Replaces the routes of this member's machine, which peers follow with `nat.machine_networks`.
-    /// The routes that close another VPN apply without that option too.
+    /// The routes that close another VPN apply without that option too, as do the interface's IPv6
+    /// networks and default router.
     pub fn set_machine_routes(&mut self, routes: Arc<MachineRoutes>) {
-        self.tables.machine_routes = routes;
+        let previous = std::mem::replace(&mut self.tables.machine_routes, routes);
         self.tables.mark_changed();
+        if previous.router_v6() != self.tables.machine_routes.router_v6() {
+            // The new router is due for its first query at once.
+            self.follow_inside_routers(Nanos::ZERO);
+        }
     }
 }
 
 impl TablesKeeper {
     /// Returns whether a route of the machine makes `address` a neighbour on the inside.
     pub(crate) fn is_machine_hop(&self, address: IpAddr) -> bool {
-        let IpAddr::V4(address) = address else { return false };
         self.machine_routes.all().iter().any(|it| {
             it.next_hop == NextHop::Router(address)
                 || it.next_hop == NextHop::OnLink && it.contains(address)

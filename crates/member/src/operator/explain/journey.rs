@@ -70,7 +70,7 @@ fn to_target(findings: &Findings) -> Journey {
     }
     if let Some(via) = findings.explanation.via {
         let (_, destination) = findings.flow.addresses();
-        let found = if findings.kernel == Some(via) {
+        let found = if findings.kernel.is_some_and(|own| via == own) {
             "not load-balanced: passed to this machine's kernel, whose firewall applies".to_owned()
         } else if destination == via {
             "not load-balanced: delivered directly to a host on the inside network".to_owned()
@@ -352,7 +352,9 @@ const fn remedy(reason: DropReason) -> &'static str {
         DropReason::PeerNotForwarded => {
             "set `forward_to_peers` in both connections if their peers should reach each other"
         }
-        DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
+        DropReason::NoRoute => {
+            "set `addresses.inside_gateway`, or `addresses.inside_gateway_ipv6` for IPv6, to the router on the inside network"
+        }
         DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
         DropReason::NoService => {
             "specify the destination port, or run `holdfast service list` to see the protocols and ports of the services"

@@ -1,0 +1,58 @@
+//! Reads the IPv6 routes that peers can follow.
+//!
+//! Unlike for IPv4, the kernel forwards nothing for peers: IPv6 forwarding is a setting of the whole
+//! machine, which would then ignore its router's advertisements. Routes through other interfaces are
+//! therefore left out.
+
+use super::networks::{LOOPBACK, ROUTES_MAX, machine_route};
+use super::routes::{MAIN, has_ipv6};
+use crate::PEER_METRICS;
+use crate::netlink::KernelRoute;
+use holdfast_packet::route::{MachineRoute, NextHop};
+use std::cmp::Reverse;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+
+/// An arbitrary global address, whose route stands for that to the internet. Nothing is sent there.
+const INTERNET_HOST: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1));
+
+/// Returns one route for each destination, including the default route, the widest first.
+pub(super) fn read(shared: u32) -> io::Result<Vec<MachineRoute>> {
+    let mut all = Vec::new();
+    for table in [libc::RT_TABLE_LOCAL.into(), MAIN].into_iter().filter(|_| has_ipv6()) {
+        let filter = [(libc::RTA_TABLE, &u32::to_ne_bytes(table)[..])];
+        all.extend(KernelRoute::dump(libc::AF_INET6, &filter)?);
+    }
+    all.retain(|it| is_global(it.address) && !PEER_METRICS.contains(&it.metric));
+    all.sort_by_key(|it| {
+        (it.length, it.address, Reverse(it.table), it.is_down, it.metric, it.router)
+    });
+
+    let destinations = all.chunk_by(|one, other| one.destination() == other.destination());
+    let routes = destinations.filter_map(|candidates| {
+        Some(machine_route(candidates.first()?.destination(), next_hop(shared, candidates)?))
+    });
+    Ok(routes.take(ROUTES_MAX).collect())
+}
+
+fn is_global(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(it) if !it.is_unicast_link_local() && !it.is_multicast())
+}
+
+/// Returns the place to which the routes of one destination lead. The best of them comes first.
+fn next_hop(shared: u32, candidates: &[KernelRoute]) -> Option<NextHop> {
+    let best = candidates.first()?;
+    if best.interface == LOOPBACK || !(best.is_unicast() || best.is_local()) {
+        return Some(NextHop::Closed);
+    }
+    if best.is_local() {
+        return Some(NextHop::Local);
+    }
+
+    // Only the kernel knows which of several default routers is preferred and reachable.
+    let has_choice = best.length == 0 && candidates.len() > 1;
+    let chosen = has_choice.then(|| KernelRoute::to_any(INTERNET_HOST)).flatten();
+    let usable = candidates.iter().filter(|it| it.is_unicast() && it.interface == shared);
+    let route = usable.min_by_key(|it| chosen.is_none_or(|chosen| chosen.router != it.router))?;
+    Some(route.router.map_or(NextHop::OnLink, NextHop::Router))
+}
