@@ -21,8 +21,8 @@
 //! * Data that may be outdated comes with a warning on standard error, or in the JSON field
 //!   `data_warning`.
 //! * Every error suggests a fix.
-//! * A command whose output is lost fails. A generated password or API token is printed before it
-//!   is stored.
+//! * A command whose output is lost fails. A generated password or token is printed before it is
+//!   stored.
 //! * Untrusted text, such as identities and names, cannot inject terminal escape sequences.
 //! * Secret keys appear only in the output of `backup`, `config export` and `config import`, and in
 //!   the files of `client profile --with-key`. Only `backup` prints the private key of a certificate.

@@ -12,13 +12,36 @@ impl Screen<'_> {
     /// Prints `text`, or the fields of the JSON object `fields`. A closed pipe is a failure too. A
     /// command that is repeated for each shard prints its secret once.
     pub(super) fn deliver(&mut self, text: &str, fields: &Value) -> Result<(), Fault> {
-        if self.has_secret {
-            return Ok(());
-        }
+        if self.has_secret { Ok(()) } else { self.begin(&format!("{text}\n"), fields) }
+    }
 
+    /// Prints a secret that is the command's whole output, and runs `store`. The line or the JSON
+    /// object ends only then, so that a program that reads it cannot use the secret too early.
+    pub(super) fn deliver_and_store(
+        &mut self,
+        line: &str,
+        fields: &Value,
+        store: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        self.begin(line, fields)?;
+        let stored = store();
+
+        let end = match (self.json, &stored) {
+            (false, _) => "\n",
+            (true, Ok(())) => "\n}\n",
+            (true, Err(_)) => "",
+        };
+        // The output remembers a failure, which is reported when the command ends.
+        let _remembered = write!(self.out, "{end}").and_then(|()| self.out.flush());
+
+        self.has_secret = stored.is_err();
+        stored
+    }
+
+    fn begin(&mut self, text: &str, fields: &Value) -> Result<(), Fault> {
         let written = match self.json {
             true => write!(self.out, "{}", format!("{fields:#}").trim_suffix("\n}")),
-            false => writeln!(self.out, "{text}"),
+            false => write!(self.out, "{text}"),
         };
         written.and_then(|()| self.out.flush()).map_err(|error| {
             Fault::of(

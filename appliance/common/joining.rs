@@ -90,6 +90,9 @@ pub struct Invite {
     pub(crate) last_certified: u64,
     /// The user who runs the command, for the audit log.
     pub(crate) author: String,
+    /// Whether the owner only checks the invitation. An owner of 0.3.0 records it all the same.
+    #[serde(default)]
+    pub(crate) is_dry_run: bool,
 }
 
 /// A member's response. It has no `Debug`, because it may hold the CA's key.
@@ -103,7 +106,7 @@ pub(crate) enum Response {
         reason: Option<JoinError>,
         members: Vec<SocketAddr>,
     },
-    /// The invitation is recorded, and these members can be asked about it.
+    /// The invitation is accepted, and these members can be asked about it.
     Invited(Vec<SocketAddr>),
     Unclaimed,
     Claimed {

@@ -226,8 +226,11 @@ impl Session<'_> {
             }
             _ => self.check_seat(&invitation)?,
         }
-        self.commit(&invite.digest, InvitationStep::Create(invitation))?;
-        self.audit("invitation", &invite.digest, details, AuditResult::Ok, "the token was issued");
+        if !invite.is_dry_run {
+            self.commit(&invite.digest, InvitationStep::Create(invitation))?;
+            let outcome = "the token was issued";
+            self.audit("invitation", &invite.digest, details, AuditResult::Ok, outcome);
+        }
         Ok(Response::Invited(self.members()))
     }
 

@@ -204,6 +204,23 @@ fn cluster_grows_by_invitations_and_can_still_invite_after_its_first_machine_is_
 }
 
 #[test]
+fn invitation_whose_token_cannot_be_printed_is_not_recorded() {
+    let cluster = single(177, "");
+    let config = cluster.config(1);
+    let mut command = Command::new(CLI);
+    command.args(["cluster", "invite", "--witness", "--config"]).arg(&config);
+    let lost = command.stdout(fs::File::create("/dev/full").unwrap()).output().unwrap();
+    assert_eq!(lost.status.code(), Some(1), "{lost:?}");
+
+    // The records are in order, so that of the lost token would come before this one.
+    token_from(&config, &["--witness", "--expires", "77s"]);
+    let log = cluster.wait("the audit record", || {
+        Some(cluster.log(1)).filter(|it| it.contains(r#""lifetime_s":77"#))
+    });
+    assert!(!log.contains(r#""lifetime_s":3600"#), "{log}");
+}
+
+#[test]
 fn invitation_signed_off_the_members_admits_one_of_two_machines_and_survives_an_interruption() {
     let cluster = single(162, "");
     let dir = cluster.path("authority");

@@ -1,4 +1,4 @@
-//! `holdfast cluster invite`: records an invitation, and prints its token.
+//! `holdfast cluster invite`: prints a token, and records its invitation.
 
 use super::accept::Sponsor;
 use super::floating::{self, FloatingOptions};
@@ -11,7 +11,7 @@ use crate::common::audit::Caller;
 use crate::common::joining::client::{Client, RETRY_PAUSE, unexpected};
 use crate::common::joining::machine::names_beside;
 use crate::common::joining::token::{Secret, Token, digest_of, name_of};
-use crate::common::joining::{Invite, Request, Response};
+use crate::common::joining::{Invite, JoinError, Request, Response};
 use crate::common::own_file;
 use crate::common::pki::{self, CaKey, Holder};
 use crate::config::{Config, ConfigError};
@@ -79,7 +79,7 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
     let mut secret = Secret::default();
     getrandom::fill(&mut secret).map_err(|error| Fault::failure(error, "try again"))?;
     let digest = digest_of(&secret);
-    let invite = Request::Invite(Invite {
+    let invite = Invite {
         digest,
         witness: arguments.witness,
         target: arguments.target.clone(),
@@ -88,7 +88,10 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
         is_signed_by_members: arguments.dir.is_none(),
         last_certified: last_certified(&ca),
         author: Caller::this_process().author(),
-    });
+        is_dry_run: false,
+    };
+    // The token needs the owner's list of members, and is printed before it is recorded.
+    let check = Request::Invite(Invite { is_dry_run: true, ..invite.clone() });
     let sponsor = config.as_ref().map(Sponsor::load).transpose()?.flatten();
     // While the CA is being replaced, the owner may not trust the newest key yet.
     let mut outcome = Err(unexpected());
@@ -96,7 +99,7 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
         let proof =
             sponsor.as_ref().filter(|it| it.ca == key.pin()).map_or(key.key(), |it| &it.key);
         let mut client = Client::new(key.pin(), proof, members.clone());
-        outcome = outcome.or_else(|_| client.ask(&invite).map(|it| (key, client, it.response)));
+        outcome = outcome.or_else(|_| client.ask(&check).map(|it| (key, client, it.response)));
     }
     let (key, mut client, Response::Invited(members)) = outcome? else {
         return Err(unexpected().into());
@@ -117,22 +120,18 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
         "token": token, "command": command, "invitation": name_of(&digest),
         "expires_in_s": arguments.expires,
     });
-    let answer = Answer::new(command, &value)?;
     let lifetime = render::duration(u64::from(arguments.expires) * 1_000);
     let note = format!(
         "run this command on the new machine within {lifetime}; the token works once, and is a secret"
     );
     let _closed = writeln!(screen.stderr, "holdfast: {note}");
-    // The token has the owner's list of members, so it cannot be printed before it is recorded.
-    let shown = if screen.json { &answer.json } else { &answer.text };
-    writeln!(screen.out, "{shown}").and_then(|()| screen.out.flush()).map_err(|error| {
-        Fault::of(
-            FailureCode::FileAccess,
-            format_args!("cannot write the token to standard output: {error}"),
-            format!("run the command again; the unused invitation expires in {lifetime}"),
-        )
+    screen.deliver_and_store(&command, &value, || {
+        // The owner has just accepted the invitation, so a failure is most likely a lost answer.
+        let unknown =
+            |it: JoinError| Fault::of(FailureCode::OutcomeUnknown, it.message, it.next_action);
+        client.ask(&Request::Invite(invite)).map(drop).map_err(unknown)
     })?;
-    let answer = Answer { text: String::new(), json: String::new(), ..answer };
+    let answer = Answer { json: String::new(), ..Answer::new(String::new(), &value)? };
     if arguments.dir.is_none() {
         return Ok(answer);
     }

@@ -91,6 +91,7 @@ fn lost_secret_is_not_stored_and_a_cut_configuration_is_refused() {
         ("user add bob --generate-password --profile apple", "password"),
         ("user passwd ann --generate-password", "password"),
         ("token create ci --role read", "token"),
+        ("cluster invite --witness", "token"),
     ] {
         let before = state();
         machine.expect(&format!("holdfast {line} >/dev/full"), 1, &["was not stored"]);
