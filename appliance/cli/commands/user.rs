@@ -5,6 +5,7 @@
 
 mod import;
 mod list;
+mod new_files;
 mod profile;
 
 pub(super) use list::other_connection;

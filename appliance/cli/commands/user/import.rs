@@ -4,7 +4,8 @@
 //! generated password is lost. A cell that is empty changes nothing, and no user is removed.
 
 use super::list::logins;
-use super::profile::{NewFiles, ProfileChoice, connection_for};
+use super::new_files::NewFiles;
+use super::profile::{ProfileChoice, connection_for};
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::client;
 use crate::cli::entries::{edit_request, entries_of, texts};
@@ -13,8 +14,6 @@ use crate::cli::request::unexpected_response;
 use crate::cli::settings::{
     ChangeOptions, WithdrawalOptions, as_map, change, fetch, generate_password, preview, read_input,
 };
-use crate::common::durable::sync_dir;
-use crate::common::joining::machine::directory;
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::config::edit::{Entry, setting_name};
@@ -210,11 +209,11 @@ impl ImportArguments {
             "give --generate-passwords a new file in a writable directory; nothing was changed";
         let fault = |what: String| Fault::of(FailureCode::FileAccess, escape(&what), next_action);
         let list = user_sheet::password_list(generated.map(|it| &it.row));
-        files.add(|| {
-            write_private(file, list.as_bytes()).map_err(|it| fault(it.to_string()))?;
-            Ok(vec![file.clone()])
+        files.add(file, |pending| {
+            write_private(pending, list.as_bytes()).map_err(|it| fault(it.to_string()))?;
+            Ok(vec![pending.to_owned()])
         })?;
-        sync_dir(directory(file)).map_err(|it| fault(format!("{}: {it}", file.display())))?;
+        files.sync()?;
 
         Ok(Some(format!("Wrote {} to {}", counted(count, "password"), file.display())))
     }
@@ -295,7 +294,7 @@ impl ImportArguments {
 
                 if is_due {
                     let file = self.profile_file(row, kind);
-                    files.add(|| client::write(&file, &profile, password.is_some()))?;
+                    files.add(&file, |it| client::write(it, &profile, password.is_some()))?;
                 }
                 remarks.extend(profile.remarks);
             }

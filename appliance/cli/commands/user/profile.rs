@@ -1,8 +1,8 @@
 //! `holdfast user add --profile`: writes the client profile of a new user.
 
+use super::new_files::NewFiles;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::client;
-use crate::cli::interruption;
 use crate::cli::render::escape;
 use crate::cli::settings::{as_map, fetch};
 use crate::config::shared::text_of;
@@ -48,44 +48,6 @@ impl ProfileChoice {
     }
 }
 
-/// The files that were written for a change that is not made yet. Dropping this removes them.
-#[derive(Default)]
-pub(super) struct NewFiles(Vec<PathBuf>);
-
-impl NewFiles {
-    /// Adds the files that `write` creates. An interruption also removes them.
-    pub(super) fn add(
-        &mut self,
-        write: impl FnOnce() -> Result<Vec<PathBuf>, Fault>,
-    ) -> Result<(), Fault> {
-        self.0.extend(interruption::write_unsent(write)?);
-        Ok(())
-    }
-
-    /// Keeps the files, and returns their names, unless the change has certainly not been made.
-    pub(super) fn settle(mut self, outcome: Outcome) -> Result<(Answer, Vec<String>), Fault> {
-        match outcome {
-            Ok(answer) => {
-                Ok((answer, self.0.drain(..).map(|it| it.display().to_string()).collect()))
-            }
-            Err(mut fault) if fault.cause.may_take_effect() && !self.0.is_empty() => {
-                self.0.clear();
-                fault.message.push_str("; the new files are kept, and are valid if `holdfast user list` shows their users");
-                Err(fault)
-            }
-            Err(fault) => Err(fault),
-        }
-    }
-}
-
-impl Drop for NewFiles {
-    fn drop(&mut self) {
-        for file in &self.0 {
-            let _gone = std::fs::remove_file(file);
-        }
-    }
-}
-
 /// A profile that is not written yet.
 pub(super) struct Prepared {
     settings: SettingMap,
@@ -128,7 +90,7 @@ impl Prepared {
         let profile = client::generate(&self.settings, &self.connection, self.kind, &self.options)?;
 
         let mut files = NewFiles::default();
-        files.add(|| client::write(&self.output, &profile, self.with_password))?;
+        files.add(&self.output, |file| client::write(file, &profile, self.with_password))?;
         let (added, names) = files.settle(add())?;
 
         let text =
@@ -187,24 +149,5 @@ fn only_connection(settings: &SettingMap) -> Result<String, Fault> {
             escape(&format!("several connections have auth = \"eap\": {}", several.join(", "))),
             "choose one with --connection",
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use holdfast_api::FailureCode;
-
-    #[test]
-    fn generated_passwords_are_removed_only_if_the_change_was_certainly_not_made() {
-        for (code, is_kept) in
-            [(FailureCode::OutcomeUnknown, true), (FailureCode::ConsentNeeded, false)]
-        {
-            let file = tempfile::NamedTempFile::new().unwrap();
-            let files = NewFiles(vec![file.path().to_owned()]);
-
-            files.settle(Err(Fault::of(code, "", ""))).unwrap_err();
-            assert_eq!(file.path().exists(), is_kept);
-        }
     }
 }
