@@ -6,6 +6,7 @@ use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 use subtle::ConstantTimeEq;
@@ -184,8 +185,9 @@ impl Request {
     fn has_token(&self, token: &str) -> bool {
         let authorization = self.header("authorization");
         let (kind, given) = authorization.split_once(' ').unwrap_or_default();
-        kind.eq_ignore_ascii_case("bearer")
-            && bool::from(given.trim().as_bytes().ct_eq(token.as_bytes()))
+        // Texts of different lengths would be compared faster, which reveals the token's length.
+        let [given, token] = [given.trim(), token].map(Sha256::digest);
+        kind.eq_ignore_ascii_case("bearer") && bool::from(given[..].ct_eq(&token[..]))
     }
 
     /// Returns whether an HTTP request is for one of `names`, or for a host that no DNS server
