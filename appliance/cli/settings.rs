@@ -12,8 +12,8 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, CheckSettings, CheckedSettings, Done, FailureCode, FindSettings, FindingCode,
-    MovingPeers, OptionChange, RequestKind, ResponseKind, SettingChangeKind, Settings,
+    ChangeSettings, CheckSettings, CheckedSettings, Done, Failure, FailureCode, FindSettings,
+    FindingCode, MovingPeers, OptionChange, RequestKind, ResponseKind, SettingChangeKind, Settings,
     SettingsPlan, SettingsRequest, Severity, TunnelEffects,
 };
 use holdfast_cluster::SettingMap;
@@ -323,8 +323,14 @@ pub(super) fn change(
 
 /// Describes a plan that was not carried out. The exit code is the one that the change would have.
 pub(super) fn report_dry_run(plan: &SettingsPlan, options: &ConsentOptions) -> Outcome {
-    let refusal = options.to_api().refusal(plan).map(Box::new);
+    let full_disk = plan.findings.iter().find(|it| it.code == FindingCode::DiskFull.name());
+    let refusal = full_disk.map(|it| Failure::of(FailureCode::DiskFull, &it.what, &it.remedy));
+    let refusal = refusal.or_else(|| options.to_api().refusal(plan)).map(Box::new);
     let (exit, outcome) = match refusal {
+        Some(_) if full_disk.is_some() => (
+            Exit::Failure,
+            "Dry run: the change would be refused for lack of disk space.".to_owned(),
+        ),
         Some(_) => {
             let codes = escape(&plan.hazard_codes());
             (

@@ -277,6 +277,14 @@ fn serve_on_a_full_disk(members: u8) {
         assert!(error.contains(r#""disk_full""#), "{error}");
         assert!(error.contains(&format!("m{owner}/data")), "{error}");
     }
+    let dry_run = |words: &[&str]| {
+        let answer = setup.cluster.run_cli(owner, &[words, &["--dry-run"]].concat());
+        answer.map_or_else(|error| error.to_string(), |it| it.to_string())
+    };
+    let predicted = dry_run(&["user", "add", "bob", "--generate-password"]);
+    assert!(predicted.contains("disk_full"), "{predicted}");
+    assert!(!dry_run(&["user", "disable", "ann"]).contains("disk_full"));
+
     expect_done(&setup, &["user", "disable", "ann"]);
     expect_done(&setup, &["user", "remove", "ann"]);
     expect_done(&setup, &["token", "revoke", "hr"]);

@@ -92,6 +92,8 @@ finding_codes! {
         UserNameUnusable = "user_name_unusable";
         /// Devices need a new profile after the change.
         ProfilesOutdated = "profiles_outdated";
+        /// The change does not fit on the owner's disk, and is refused whatever the consent.
+        DiskFull = "disk_full";
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::withdrawals;
 use crate::limits;
-use holdfast_api::{Failure, FailureCode};
+use holdfast_api::{Failure, FailureCode, Finding, FindingCode, Severity};
 use holdfast_cluster::{SettingEdit, SettingMap};
 
 /// The number of times that a change is counted: in the log, in the next snapshot, and twice in the
@@ -24,21 +24,29 @@ pub struct DiskRoom {
 impl DiskRoom {
     /// Checks that `edits` fit on the disk, or only withdraw something from the `active` settings.
     pub(super) fn check(&self, active: &SettingMap, edits: &[SettingEdit]) -> Result<(), Failure> {
+        let Some(Finding { what, remedy, .. }) = self.shortage(active, edits) else {
+            return Ok(());
+        };
+        Err(Failure::of(FailureCode::DiskFull, &format!("nothing has changed: {what}"), &remedy))
+    }
+
+    /// Returns the finding with which a plan predicts that [`Self::check`] fails.
+    pub(super) fn shortage(&self, active: &SettingMap, edits: &[SettingEdit]) -> Option<Finding> {
         let stored = |edit: &SettingEdit| {
             let text = edit.to.as_ref().map_or(0, |setting| setting.text().len());
             (edit.name.len() + text + limits::SETTING_FRAME_BYTES) as u64
         };
         let needed = edits.iter().map(stored).sum::<u64>().saturating_mul(COPIES);
         if needed <= self.bytes || withdrawals::only_remove_or_withdraw(active, edits) {
-            return Ok(());
+            return None;
         }
 
-        let message = format!(
-            "nothing has changed: the disk of the owner's data directory {} is too full for this change",
+        let what = format!(
+            "the disk of the owner's data directory {} is too full for this change",
             self.data_dir
         );
-        let next_action = "free space on that disk, and try again; meanwhile you can still disable or remove users and connections, and revoke tokens and certificates";
-        Err(Failure::of(FailureCode::DiskFull, &message, next_action))
+        let remedy = "free space on that disk, and try again; meanwhile you can still disable or remove users and connections, and revoke tokens and certificates";
+        Some(Finding::new(FindingCode::DiskFull, Severity::Warning, what, remedy))
     }
 }
 

@@ -14,7 +14,8 @@ use crate::limits;
 use crate::scheduler::Budget;
 use crate::settings::ReadingPurpose;
 use holdfast_api::{
-    EndingSas, Failure, FailureCode, MovingPeers, ResponseKind, SettingChange, SettingsPlan,
+    EndingSas, Failure, FailureCode, Finding, MovingPeers, ResponseKind, SettingChange,
+    SettingsPlan,
 };
 use holdfast_cluster::{IkeSpi, SettingMap, State};
 use holdfast_ike::{Verdict, identity_of};
@@ -160,6 +161,13 @@ impl Keeper {
 }
 
 impl Plans {
+    /// Adds a finding to the plan that has just begun.
+    pub(super) fn add_finding(&mut self, operator: u64, finding: Finding) {
+        if let Some(plan) = self.reading.get_mut(&operator) {
+            plan.findings.push(finding);
+        }
+    }
+
     /// Asks the daemon to parse the previewed `settings`, and to compare them with the active ones.
     fn ask_to_read(
         &self,

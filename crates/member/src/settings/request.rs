@@ -202,7 +202,16 @@ impl Keeper {
         edited.check_hashing(settings.active(), metadata.confirm_within_s > 0)?;
         if is_plan {
             let (changes, result) = (std::mem::take(&mut edited.changes), edited.result.clone());
-            return self.begin_plan(cx, operator, changes, result, metadata.keep_connected);
+            self.begin_plan(cx, operator, changes, result, metadata.keep_connected)?;
+
+            // Only the owner's disk decides, and no other member knows its room.
+            if let Some(room) = &self.disk_room
+                && cx.ownership.recorded().is_some()
+                && let Some(shortage) = room.shortage(settings.active(), &edited.edits)
+            {
+                self.plans.add_finding(operator, shortage);
+            }
+            return Ok(());
         }
         if edited.edits.is_empty() {
             let text =

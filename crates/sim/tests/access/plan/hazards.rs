@@ -6,13 +6,15 @@ use holdfast_api::{FindingCode, Severity};
 use holdfast_config::Check;
 
 /// The consequences that are at most a warning.
-const HARMLESS: [FindingCode; 6] = [
+const HARMLESS: [FindingCode; 7] = [
     FindingCode::DefaultServiceChanged,
     FindingCode::PresentKept,
     FindingCode::PasswordWeak,
     FindingCode::PskShort,
     FindingCode::UserNameUnusable,
     FindingCode::ProfilesOutdated,
+    // The owner refuses such a change whatever the consent.
+    FindingCode::DiskFull,
 ];
 
 /// The hazards of commands that change no setting, so that no trial's plan has them. Each names the
