@@ -50,6 +50,7 @@ use crate::common::agent_protocol::networks::{NetworkReader, Progress};
 use crate::common::agent_protocol::{FromTargetBody, NetworkPage, Report, StaleNotice, ToTarget};
 use crate::common::clock;
 use crate::common::log;
+use crate::common::pki::files::first_unused;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::sd_notify::ServiceManager;
 use crate::common::signals::Signals;
@@ -191,9 +192,16 @@ struct Agent<'a> {
     gue_pending: bool,
 }
 
+fn load_credentials(config: &AgentConfig) -> Result<Credentials, PkiError> {
+    if let Some(unused) = first_unused([&config.ca, &config.certificate]) {
+        log::warn!("{unused}");
+    }
+    Credentials::load(&config.ca, &config.certificate, &config.key)
+}
+
 impl<'a> Agent<'a> {
     fn start(config: &'a AgentConfig) -> Result<Self, TargetError> {
-        let credentials = Credentials::load(&config.ca, &config.certificate, &config.key)?;
+        let credentials = load_credentials(config)?;
         let poll = Poll::new().map_err(io(EVENT_LOOP_FAILED))?;
         let registry = poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED))?;
         let what = format!("cannot create the directory for {}", config.state.display());
@@ -344,7 +352,7 @@ impl<'a> Agent<'a> {
     /// Reloads the backend agent's TLS certificates from their files.
     fn reload_certificates(&mut self) {
         let config = self.config;
-        let files = Credentials::load(&config.ca, &config.certificate, &config.key);
+        let files = load_credentials(config);
         match files.and_then(|it| self.directory.remembered().narrow(&it)) {
             Ok(credentials) => {
                 log::info!("reloaded the certificates after SIGHUP");

@@ -4,6 +4,7 @@ use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::{self, Control};
 use crate::common::os::lock_memory;
+use crate::common::pki::files::first_unused;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
 use crate::common::saved_crls;
@@ -118,6 +119,9 @@ pub(super) fn run(
     }
     let cluster = &config.cluster;
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
+    if let Some(unused) = first_unused([&cluster.ca, &cluster.certificate]) {
+        log::warn!("{unused}");
+    }
     let socket = config.member.socket.display().to_string();
     let config = super::prerequisites::wait(config, path)
         .map_err(io(format!("cannot serve the control socket {socket}")))?;

@@ -10,6 +10,7 @@ use super::tuning::Tuning;
 use crate::cli::render::shell_word;
 use crate::cli::shards::daemon_unit;
 use crate::common::cpu;
+use crate::common::pki::files::first_unused;
 use crate::common::pki::{Credentials, Expiry};
 use crate::common::plural::counted;
 use crate::common::topology::{cpus_in, free_mb, used_by_daemon_mb};
@@ -102,6 +103,11 @@ pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> V
 fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
     const CHECK: &str = "certificates";
     let cluster = &config.cluster;
+    if let Some(unused) = first_unused([&cluster.ca, &cluster.certificate]) {
+        let remedy = "correct that file, then run `systemctl reload holdfastd`";
+        return finding(CHECK, Verdict::Fault, unused.to_string(), remedy);
+    }
+
     match Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key) {
         Err(error) => {
             let what = format!(

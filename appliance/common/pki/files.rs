@@ -10,7 +10,7 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Returns the certificates or the private keys in a credential file as plain PEM. A program must
-/// still start with a file that has unused parts, which `holdfast config check` reports.
+/// still start with a file that has unused parts, which [`first_unused`] finds.
 pub(crate) fn read(path: &Path, wanted: ItemKind) -> Result<Zeroizing<String>, PkiError> {
     Ok(convert(path, wanted)?.text)
 }
@@ -18,6 +18,15 @@ pub(crate) fn read(path: &Path, wanted: ItemKind) -> Result<Zeroizing<String>, P
 /// Reads a file like [`read`], but refuses it if a part of it would not be used.
 pub(crate) fn read_whole(path: &Path, wanted: ItemKind) -> Result<Zeroizing<String>, PkiError> {
     convert(path, wanted)?.whole().map_err(|error| unusable(path, error))
+}
+
+/// Describes the first part of these certificate files that is not used. A file that cannot be read
+/// at all is left to the function that loads it.
+pub(crate) fn first_unused(paths: [&Path; 2]) -> Option<PkiError> {
+    paths.into_iter().find_map(|path| {
+        let error = convert(path, ItemKind::Certificates).ok()?.whole().err()?;
+        Some(unusable(path, error))
+    })
 }
 
 fn convert(path: &Path, wanted: ItemKind) -> Result<PlainPem, PkiError> {

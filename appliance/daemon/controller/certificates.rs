@@ -4,6 +4,7 @@ use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::common::log;
 use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
+use crate::common::pki::files::first_unused;
 use crate::common::pki::{CaKey, Credentials, PkiError};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::refusal;
@@ -73,7 +74,12 @@ impl Controller {
     /// Starts a certificate reload for the request `request_id`, or for SIGHUP if it is `None`.
     pub(super) fn reload_certificates(&mut self, request_id: Option<u64>) {
         let cluster = self.parts.config.cluster.clone();
-        let load = move || Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
+        let load = move || {
+            if let Some(unused) = first_unused([&cluster.ca, &cluster.certificate]) {
+                log::warn!("{unused}");
+            }
+            Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)
+        };
         if !self.read_files(move || Read::Credentials(request_id, load())) {
             self.report_certificates(request_id, Err(BUSY.to_owned()));
         }

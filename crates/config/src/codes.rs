@@ -41,7 +41,7 @@ holdfast_api::finding_codes! {
         CertificateName = "certificate_name";
         /// The chain of a gateway certificate has a gap.
         CertificateChain = "certificate_chain";
-        /// A certificate or a CRL is not used, because it is not in plain PEM.
+        /// A certificate or a CRL is not used, because it is not in plain PEM or does not start a line.
         CertificateUnused = "certificate_unused";
         /// A certificate revocation list is out of date.
         CrlOutdated = "crl_outdated";

@@ -66,6 +66,9 @@ pub enum PkiError {
     /// A part of a file is in a form that is not read where it stands.
     #[error("a certificate, key or CRL here is not in plain PEM, so it is not used")]
     NotPlain,
+    /// A PEM section begins on the last line of the file to which it was appended.
+    #[error("the line break before BEGIN is missing, so this certificate, key or CRL is not used")]
+    LineBreakMissing,
     /// The private key or the PKCS#12 bundle is encrypted, and no passphrase was given.
     #[error("the private key is encrypted with a passphrase")]
     Passphrase,

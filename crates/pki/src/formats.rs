@@ -38,6 +38,8 @@ const UNUSED_MAX: usize = 16;
 /// The beginning of the comment that stands for an unused part in a converted file. The cluster gets
 /// only the converted text, and could not report the part otherwise.
 const UNUSED_COMMENT: &str = "# Not used from the original file: line ";
+/// The end of that comment if the part only lacked a line break.
+const JOINED_REMARK: &str = ", which lacked a line break";
 const COMMENT_MARKS: [&str; 3] = ["#", ";", "//"];
 
 /// The kind of item to extract from a file: certificates, private keys or CRLs.
@@ -145,13 +147,9 @@ pub fn plain_pem(
     if wanted == ItemKind::Keys {
         found.unused.clear();
     }
-    let unused = found.unused.iter().copied().map(unused_at).collect();
+    let unused = found.unused.iter().map(|line| found.unused_at(*line)).collect();
     let text = if found.is_plain(&text) { text } else { found.to_pem() };
     Ok(PlainPem { text, unused })
-}
-
-const fn unused_at(line: usize) -> FileError {
-    FileError { place: Place::Line(line), cause: PkiError::NotPlain }
 }
 
 /// Returns the CRLs in a server's response as DER, without parsing them. The response may be
@@ -210,6 +208,8 @@ struct Found<'a> {
     place: Place,
     /// The lines at which unused parts begin.
     unused: BTreeSet<usize>,
+    /// The lines on which a PEM section follows the end of another file.
+    joined: BTreeSet<usize>,
     /// Whether the file is valid UTF-8, so that it cannot hold intact DER.
     is_text: bool,
     /// The CRLs found in a file from which certificates are being read.
@@ -234,6 +234,7 @@ impl Found<'_> {
             items: Vec::new(),
             place: Place::File,
             unused: BTreeSet::new(),
+            joined: BTreeSet::new(),
             is_text: false,
             crls: Vec::new(),
             has_plain_ca: false,
@@ -264,6 +265,12 @@ impl Found<'_> {
         }
     }
 
+    fn unused_at(&self, line: usize) -> FileError {
+        let is_joined = self.joined.contains(&line);
+        let cause = if is_joined { PkiError::LineBreakMissing } else { PkiError::NotPlain };
+        FileError { place: Place::Line(line), cause }
+    }
+
     /// Replaces the certificates with the `plain` ones, and marks the others as unused.
     fn keep_only(&mut self, plain: Vec<Zeroizing<Vec<u8>>>) {
         let all = std::mem::take(&mut self.items);
@@ -284,7 +291,7 @@ impl Found<'_> {
 
     /// Refuses a file without any wanted item, or with a malformed certificate.
     fn check(&self) -> Result<(), FileError> {
-        let first_unused = self.unused.first().copied().map(unused_at);
+        let first_unused = self.unused.first().map(|line| self.unused_at(*line));
         if self.items.is_empty() {
             let rejected =
                 self.rejected.map(|place| FileError { place, cause: PkiError::Rejected });
@@ -306,8 +313,11 @@ impl Found<'_> {
     fn to_pem(&self) -> Zeroizing<String> {
         let items = self.items.iter().map(|it| (it.label.as_str(), &it.der));
         let all = items.chain(self.crls.iter().map(|der| (CRL, der)));
-        let comments: String =
-            self.unused.iter().map(|line| format!("{UNUSED_COMMENT}{line}\n")).collect();
+        let comment = |line: &usize| {
+            let remark = if self.joined.contains(line) { JOINED_REMARK } else { "" };
+            format!("{UNUSED_COMMENT}{line}{remark}\n")
+        };
+        let comments: String = self.unused.iter().map(comment).collect();
 
         // Allocate the full size up front, so that no reallocation leaves a copy of a key in memory.
         let size: usize = all.clone().map(|(label, der)| 2 * (label.len() + der.len()) + 64).sum();
@@ -385,6 +395,9 @@ impl Found<'_> {
             let is_prose = !indent.is_empty()
                 && body.split_whitespace().all(|word| word.len() < BASE64_WORD_LEN);
 
+            if indent.starts_with("-----END ") && indent.ends_with(DASHES) {
+                self.joined.insert(line);
+            }
             if !is_prose && !is_comment(indent) {
                 let result = self.add_section(label, body, end.starts_with("END "));
                 self.unless_unused(result)?;
@@ -394,6 +407,7 @@ impl Found<'_> {
                 && self.reads(label)
             {
                 // The previous file ended with a comment and no line break.
+                self.joined.insert(line);
                 self.mark_unused(self.place);
             }
             let end_line = line + line_breaks(piece.as_bytes()) - line_breaks(end.as_bytes());
@@ -404,7 +418,10 @@ impl Found<'_> {
 
     /// Marks what is left of items in a text outside PEM sections that begins in `first_line`.
     fn search_unused(&mut self, text: &str, first_line: usize) {
-        for line in text.lines().filter_map(|it| it.strip_prefix(UNUSED_COMMENT)?.parse().ok()) {
+        for comment in text.lines().filter_map(|it| it.strip_prefix(UNUSED_COMMENT)) {
+            let joined = comment.strip_suffix(JOINED_REMARK);
+            let Ok(line) = joined.unwrap_or(comment).parse::<usize>() else { continue };
+            self.joined.extend(joined.map(|_| line));
             self.mark_unused(Place::Line(line));
         }
         if let Some(index) = text.lines().position(|it| self.has_item(it)) {

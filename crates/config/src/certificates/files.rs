@@ -119,7 +119,7 @@ impl Item {
                 return None;
             }
         };
-        // This is no error, because earlier releases have started with such files and stored them.
+        // This is not an error, because earlier releases have started with such files and stored them.
         for (what, remedy) in unused.iter().copied().map(describe) {
             s.problems().fault(Check::CertificateUnused, offset, what, remedy);
         }
@@ -242,6 +242,9 @@ pub fn conversion_remedy(error: PkiError, path: &Path) -> String {
             "to use it, convert it to PEM with `openssl`, and let its BEGIN line \
             start a line; otherwise delete it"
                 .to_owned()
+        }
+        PkiError::LineBreakMissing => {
+            "to use it, insert a line break before -----BEGIN; otherwise delete it".to_owned()
         }
         PkiError::Missing => "provide X.509 certificates as PEM, DER or PKCS#7".to_owned(),
         PkiError::NoKey => "provide a private key as PEM, DER or PKCS#12".to_owned(),

@@ -324,7 +324,8 @@ impl Certificates {
                     PkiError::KeyMismatch
                     | PkiError::NoKey
                     | PkiError::MalformedKey
-                    | PkiError::NotPlain,
+                    | PkiError::NotPlain
+                    | PkiError::LineBreakMissing,
                 ) => {}
                 Err(other) => fault = other,
             }

@@ -44,7 +44,7 @@ impl Flags {
             Some(Mark::No) => Ok(Some(false)),
             Some(Mark::Yes | Mark::Tick) => Ok(Some(true)),
             Some(Mark::Cross) if !has_ticks => Ok(Some(true)),
-            _ => Err("cannot tell whether the user is disabled; write yes or no"),
+            _ => Err("the cell does not say whether the user is disabled; write yes or no"),
         }
     }
 

@@ -256,7 +256,25 @@ fn commented_out_and_former_certificates_are_not_reported() {
 
     // This comment only lacks its line break.
     let file = format!("{}# the end{}", root.pem, issuing.pem);
-    assert_eq!(plain_pem(file.as_bytes(), ItemKind::Certificates, None), Err(PkiError::NotPlain));
+    let read = plain_pem(file.as_bytes(), ItemKind::Certificates, None);
+    assert_eq!(read, Err(PkiError::LineBreakMissing));
+}
+
+#[test]
+fn missing_line_break_between_two_files_is_the_cause_also_after_conversion() {
+    let (root, issuing) = root_and_issuing();
+    let file = format!("{}{}", root.pem.trim_end(), issuing.pem);
+    let place = Place::Line(root.pem.lines().count());
+    let expected = [FileError { place, cause: PkiError::LineBreakMissing }];
+
+    // A private key makes the conversion rewrite the file.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
+    for file in [file.clone(), file + &key] {
+        let read = crate::plain_pem(file.as_bytes(), ItemKind::Certificates, None).unwrap();
+        let again = crate::plain_pem(read.text.as_bytes(), ItemKind::Certificates, None).unwrap();
+        assert_eq!(read.unused, expected);
+        assert_eq!(again.unused, expected);
+    }
 }
 
 #[test]

@@ -91,3 +91,19 @@ fn commands_give_the_same_cause_for_a_certificate_that_is_not_used() {
         machine.expect(line, 1, &[&cause]);
     }
 }
+
+#[test]
+fn doctor_and_config_check_report_a_ca_that_was_appended_to_the_clusters_without_a_line_break() {
+    let router = router("joined");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(INIT);
+    machine.run(&format!(
+        r#"printf %s "$(cat /etc/holdfast/ca.pem)" | cat - {CERTIFICATE} >joined.pem
+           cp joined.pem /etc/holdfast/ca.pem"#
+    ));
+
+    let cause = holdfast_pki::PkiError::LineBreakMissing.to_string();
+    for line in ["holdfast config check /etc/holdfast/holdfast.toml", "holdfast doctor"] {
+        machine.expect(&format!("! {line} --json"), 0, &["ca.pem: line ", &cause]);
+    }
+}
