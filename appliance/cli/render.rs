@@ -4,7 +4,7 @@ mod table;
 mod text;
 mod time;
 
-pub(super) use holdfast_api::{escape, shell_operand, shell_word};
+pub(super) use holdfast_api::{escape, shell_operand, shell_option, shell_word};
 pub(super) use table::{Column, Table};
 pub(super) use text::{
     abbreviated_list, byte_count, closest, columns, escape_lines, truncate, wrap, wrap_indented,

@@ -29,10 +29,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
+use tracing::field::{Field, Visit};
 use tracing::{Level, Metadata};
-use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::filter::{FilterExt, LevelFilter, filter_fn};
-use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload::{self, Handle};
@@ -145,8 +146,30 @@ struct EscapedFields;
 impl<'a> FormatFields<'a> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut line: Writer<'a>, fields: R) -> fmt::Result {
         let mut text = String::new();
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        let mut visitor = QuotedFields(DefaultVisitor::new(Writer::new(&mut text), true));
+        fields.record(&mut visitor);
+        visitor.0.finish()?;
         line.write_str(&holdfast_api::escape(&text))
+    }
+}
+
+/// The default format of fields, except that a string keeps the letters of every script.
+struct QuotedFields<'a>(DefaultVisitor<'a>);
+
+impl Visit for QuotedFields<'_> {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => self.0.record_str(field, value),
+            _ => self.0.record_debug(field, &format_args!("{}", holdfast_api::quoted(value))),
+        }
+    }
+
+    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
+        self.0.record_error(field, value);
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.0.record_debug(field, value);
     }
 }
 
@@ -438,12 +461,13 @@ mod tests {
         let name = "D’Arcy\nsecond line";
         tracing::subscriber::with_default(
             subscriber.finish(),
-            || info!(name = %name, "{name} is up"),
+            || info!(name = %name, group = "नमस्ते", "{name} is up"),
         );
         queue.wait(Duration::MAX);
 
         let line = lines.recv().unwrap();
-        assert!(line.ends_with("D’Arcy\\nsecond line is up name=D’Arcy\\nsecond line\n"), "{line}");
+        let expected = "D’Arcy\\nsecond line is up name=D’Arcy\\nsecond line group=\"नमस्ते\"\n";
+        assert!(line.ends_with(expected), "{line}");
     }
 
     #[test]

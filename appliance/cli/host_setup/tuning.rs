@@ -4,6 +4,7 @@
 use super::doctor::{Finding, Verdict, finding, passed};
 use super::in_use::link_name;
 use super::nics::DEVICES;
+use crate::cli::render::shell_word;
 use crate::common::topology::{self, core_of, cpus_in, cpus_of_node, l3_cache_of};
 use crate::config::packet_memory::{Allocation, Demand, Pages};
 use crate::config::{Hugepages, Traffic};
@@ -106,7 +107,7 @@ impl<'a> Tuning<'a> {
     /// Returns a `sed` command that sets `cpus` in the configuration file to the CPUs recommended
     /// for the worker threads, or to an empty list (no pinning) if the machine has too few cores.
     pub(super) fn move_workers(&self) -> String {
-        format!("sed -i 's/^cpus = .*/cpus = {:?}/' {}", self.best_cpus(), self.file.display())
+        format!("sed -i 's/^cpus = .*/cpus = {:?}/' {}", self.best_cpus(), shell_word(self.file))
     }
 
     fn edit(&self, change: &str) -> String {

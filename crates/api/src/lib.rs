@@ -73,5 +73,5 @@ pub use generated::*;
 pub use names::Named;
 pub use problems::ProblemCode;
 pub use route::{AccessLevel, Place, RequestRoute, Timeout};
-pub use text::{escape, shell_operand, shell_word};
+pub use text::{escape, quoted, shell_operand, shell_option, shell_word};
 pub use tokens::{SETTINGS_PAGE_MAX, TOKEN_LISTS};

@@ -1,7 +1,7 @@
 //! Shows users' text in messages, logs and commands, where it must remain text.
 
 use std::ffi::OsStr;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 /// Returns whether a character can break a line, control a terminal, reorder text, or not be seen.
 fn is_hidden(c: char) -> bool {
@@ -35,6 +35,14 @@ pub fn escape(text: &str) -> String {
     shown
 }
 
+/// Puts a name or a value in quotation marks, for a message. Use this instead of `{:?}`, which also
+/// escapes the vowel signs and accents of many scripts.
+#[must_use]
+pub fn quoted<T: Display + ?Sized>(text: &T) -> String {
+    let text = text.to_string().replace('\\', r"\\").replace('"', r#"\""#);
+    format!("\"{}\"", escape(&text))
+}
+
 /// Quotes a name or a path as one shell word, for commands that users copy. [`escape`] leaves the
 /// result unchanged.
 #[must_use]
@@ -54,6 +62,14 @@ pub fn shell_word(word: impl AsRef<OsStr>) -> String {
 pub fn shell_operand(name: &str) -> String {
     let end_of_options = if name.starts_with('-') { "-- " } else { "" };
     format!("{end_of_options}{}", shell_word(name))
+}
+
+/// Returns an option with its value, which is quoted like [`shell_word`], and is kept from being read
+/// as another option.
+#[must_use]
+pub fn shell_option(option: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("{option}{separator}{}", shell_word(value))
 }
 
 /// Writes bytes in the `$'...'` form of POSIX.1-2024. Apostrophes are in octal too, so that the
@@ -117,5 +133,19 @@ mod tests {
     #[test]
     fn operand_that_looks_like_an_option_follows_two_dashes() {
         assert_eq!(["web-1", "--json"].map(shell_operand), ["web-1", "-- --json"]);
+    }
+
+    #[test]
+    fn value_that_looks_like_an_option_follows_an_equals_sign() {
+        let options = ["a b", "--json"].map(|it| shell_option("--target", it));
+        assert_eq!(options, ["--target 'a b'", "--target=--json"]);
+    }
+
+    #[test]
+    fn quoted_name_keeps_every_script_and_cannot_end_its_quotation() {
+        for name in ORDINARY.into_iter().filter(|it| !it.contains('"')) {
+            assert_eq!(quoted(name), format!("\"{name}\""));
+        }
+        assert_eq!(quoted("a\"\\\n\u{202e}"), r#""a\"\\\n\u{202e}""#);
     }
 }

@@ -3,7 +3,7 @@
 use super::membership::POLL_INTERVAL;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;
-use crate::cli::render::{escape, shell_word};
+use crate::cli::render::{escape, shell_operand, shell_option};
 use crate::cli::request::{self, call, unexpected_response};
 use crate::cli::settings::{fetch, send_change};
 use clap::Args;
@@ -45,8 +45,9 @@ pub(super) fn run(socket: &Path, arguments: RevokeArguments, screen: &mut Screen
     let request = RequestKind::Revoke(Revoke { member, target: target.clone(), force });
     let Some(member) = member else {
         let mut answer = request::command(socket, request)?;
-        answer.notes.extend(target.map(shell_word).map(|name| {
-            format!("for a new certificate, run `holdfast cluster invite --target {name}` or `holdfast target certificate {name}`")
+        answer.notes.extend(target.map(|name| {
+            let (option, operand) = (shell_option("--target", &name), shell_operand(&name));
+            format!("for a new certificate, run `holdfast cluster invite {option}` or `holdfast target certificate {operand}`")
         }));
         return Ok(answer);
     };

@@ -2,7 +2,7 @@
 //! finds those that are no longer needed.
 
 use crate::cli::answer::Fault;
-use crate::cli::render::shell_word;
+use crate::cli::render::shell_option;
 use crate::config::edit::Entry;
 use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
@@ -90,7 +90,7 @@ impl<'a> Servers<'a> {
 
         if let Some(present) = self.at(*address) {
             let known = present.name();
-            let fix = format!("list that target with --target {}", shell_word(known));
+            let fix = format!("list that target with {}", shell_option("--target", known));
             if name.as_ref().is_some_and(|it| it != known) {
                 return Err(Fault::usage(format!("{address} is already target {known:?}"), fix));
             }

@@ -62,8 +62,10 @@ fn printed_commands_work_in_a_shell_for_entries_with_awkward_names() {
             r#"holdfast target add --delivery nat --accept control_character -- "$NAME" 10.0.1.{n}
                holdfast service add web --address 10.200.0.1 --server other=10.0.1.{n} --leave-default"#
         ));
-        let target = after(&refusal, "list that target with --target ");
-        assert_eq!(machine.paste(&format!("printf '<%s>' {target}")), format!("<{name}>"));
+        let option = after(&refusal, "list that target with ");
+        let separator = if name.starts_with('-') { "=" } else { "><" };
+        let words = machine.paste(&format!("printf '<%s>' {option}"));
+        assert_eq!(words, format!("<--target{separator}{name}>"));
 
         // The name of a group cannot have a line break.
         if !name.contains('\n') {
