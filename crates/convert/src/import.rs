@@ -56,8 +56,8 @@ pub use source::{Obstacle, Reason};
 use certificates::{Certificates, Directories};
 use files::Files;
 use holdfast_config::encoding::Encoding;
-use holdfast_config::now_unix_s;
 use holdfast_config::plural::counted;
+use holdfast_config::{now_unix_s, shortened};
 use ipsec_syntax::Kind;
 use keys::Keys;
 use proposals::unique;
@@ -328,6 +328,8 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportErro
         [all.wider, all.weaker].into_iter().flat_map(|it| it.into_iter().skip(REPEATED_MAX));
     notes.extend(unrepeated.map(|it| format!("allows more than before: {it}")));
     notes.extend(verify::verify(&mut sections, &mut resources, &mut files.left_out));
+    // The notes so far quote the files, whose values can be very long.
+    let mut notes = Vec::from_iter(notes.into_iter().map(shortened));
     // The check may have turned further sections into comments.
     access::find_fall_through(&mut sections, &mut budget).map_err(too_complex)?;
     routing::report(&mut sections, &resources);
@@ -352,8 +354,9 @@ fn result(
     path: &Path,
     guessed_dialect: Option<Dialect>,
     mut notes: Vec<String>,
-    mut left_out: Vec<String>,
+    left_out: Vec<String>,
 ) -> Import {
+    let mut left_out = Vec::from_iter(left_out.into_iter().map(shortened));
     unique(&mut notes);
     unique(&mut left_out);
     let usable: Vec<&plan::Section> =
@@ -404,8 +407,8 @@ fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
     }
     let outcome = |(source, made): (&Source, Vec<&plan::Section>)| {
         let notes = |of: fn(&plan::Section) -> &Vec<String>| {
-            let mut notes =
-                made.iter().flat_map(|it| of(it).iter().take(NOTES_MAX)).cloned().collect();
+            let all = made.iter().flat_map(|it| of(it).iter().take(NOTES_MAX));
+            let mut notes = all.cloned().map(shortened).collect();
             unique(&mut notes);
             notes
         };

@@ -104,9 +104,8 @@ impl PasswordHash {
     /// Reads a stored NT hash. Returns `None` unless `text` consists of 32 hexadecimal digits.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
-        let is_valid = text.len() == 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
-        let hash = u128::from_str_radix(text, 16).ok().filter(|_| is_valid)?;
-        Some(Self(SecretBytes::new(hash.to_be_bytes().to_vec())))
+        let hash = <[u8; 16] as hex::FromHex>::from_hex(text).ok()?;
+        Some(Self(SecretBytes::new(hash.to_vec())))
     }
 
     /// Returns the NT password hash, which is as secret as the password.

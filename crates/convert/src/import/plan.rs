@@ -107,7 +107,7 @@ impl Section {
     }
 
     pub(super) fn reject(&mut self, kind: Obstacle, what: String) {
-        self.reasons.push(Reason { kind, what });
+        self.reasons.push(Reason { kind, what: holdfast_config::shortened(what) });
     }
 
     /// Returns whether the imported connection's peers authenticate with certificates from the CA

@@ -519,7 +519,7 @@ impl Source {
     }
 
     pub(super) fn reject(&mut self, kind: Obstacle, what: impl Into<String>) {
-        let reason = Reason { kind, what: what.into() };
+        let reason = Reason { kind, what: holdfast_config::shortened(what.into()) };
         if self.reasons.len() < REASONS_MAX && !self.reasons.contains(&reason) {
             self.reasons.push(reason);
         }

@@ -744,3 +744,19 @@ fn ppks_of_strongswan_and_libreswan_are_imported_with_their_ids() {
     let several = swanctl("ppk_id = *.example\n ppk_required = yes");
     assert!(several.text.contains("cannot be used yet: ppk_id = *.example"));
 }
+
+#[test]
+fn import_quotes_only_a_piece_of_a_long_value_and_keeps_the_letters_of_every_script() {
+    let long = format!("नमस्ते{}", "x".repeat(20_000));
+    let text = format!(
+        "connections {{ a {{ version = {long}\n proposals = {long}\n unknown = {long}\n\
+         children {{ c {{ mode = {long}\n updown = {long}\n local_ts = {long}\n }} }} }} }}\n"
+    );
+    let import = import_of(&[("swanctl.conf", &text)], false);
+
+    let report = serde_json::to_string(&(&import.connections, &import.notes, &import.left_out));
+    let comments = Vec::from_iter(import.text.lines().filter(|it| it.starts_with('#'))).concat();
+    for said in [report.unwrap(), comments] {
+        assert!(said.contains("नमस्ते") && !said.contains(&"x".repeat(2_000)), "{said}");
+    }
+}

@@ -43,20 +43,6 @@ pub(super) fn plain(text: &str) -> String {
     text.chars().filter_map(typed).collect()
 }
 
-/// Escapes `text` for display, so that it stays on one line and cannot control a terminal or end a
-/// comment.
-pub(super) fn shown(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            ' '..='~' => shown.push(c),
-            _ if c.is_alphanumeric() => shown.push(c),
-            _ => shown.extend(c.escape_default()),
-        }
-    }
-    shown
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,10 +87,5 @@ mod tests {
             plain("„10.1.0.0/16“,\n\u{a0}“moon\u{200b}.example.org”"),
             "10.1.0.0/16,  moon.example.org"
         );
-    }
-
-    #[test]
-    fn import_escapes_line_breaks_and_control_characters_in_displayed_text() {
-        assert_eq!(shown("a\nb\u{1b}[2J\u{85}\u{2028}"), "a\\nb\\u{1b}[2J\\u{85}\\u{2028}");
     }
 }

@@ -5,7 +5,8 @@ use super::plan::{Section, local_ids};
 use super::proposals::Esn;
 use super::resources::Needed;
 use super::source::AuthMethod;
-use super::text::shown;
+use holdfast_api::escape;
+use holdfast_config::shortened;
 use holdfast_ike::Start;
 use holdfast_options::daemon::{bgp, ca, connection, credential, pool, radius, user};
 use holdfast_options::{Declaration, Section as List};
@@ -70,7 +71,7 @@ pub(super) fn connections(import: &Import, path: &str, sections: &[Section]) -> 
 fn header(import: &Import, path: &str, needs: &[String]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     let mut comment = |line: &str| {
-        let _infallible = writeln!(text, "# {}", shown(line));
+        let _infallible = writeln!(text, "# {}", escape(line));
     };
     comment(&format!("From {path}: {}.", import.summary()));
     for line in import.notes.iter().chain(needs) {
@@ -256,7 +257,7 @@ fn connection_section(text: &mut String, section: &Section) {
 
     text.push('\n');
     for comment in comments {
-        let _infallible = writeln!(text, "# {}", shown(&comment));
+        let _infallible = writeln!(text, "# {}", escape(&shortened(comment)));
     }
     let before = if section.is_usable() { "" } else { "# " };
     let _infallible = writeln!(text, "{before}[[{}]]", connection::SECTION.name);
