@@ -3,6 +3,7 @@
 mod addresses;
 mod connections;
 mod members;
+mod named_files;
 mod targets;
 
 pub use connections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
@@ -161,11 +162,15 @@ pub(super) fn parse_with(
     config.map(|config| Config { warnings, ..config }).ok_or_else(Vec::new)
 }
 
-/// Checks only the number of entries in each list of a configuration file.
-pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
+/// Checks only the number of entries in each list of a configuration that is to be replicated, and
+/// the size of the files that they name.
+pub(super) fn check_limits(text: &str, directory: &Path) -> Result<(), Vec<Problem>> {
     let problems = Problems::of(text);
     if let Some(table) = super::text::tables(text, &problems) {
         count_entries(table.get_ref(), &problems);
+        if !problems.is_over_limit() {
+            named_files::check_total(table.get_ref(), directory, &problems);
+        }
     }
     if problems.is_over_limit() { problems.into_sorted().map(drop) } else { Ok(()) }
 }

@@ -217,8 +217,8 @@ impl Document {
         rest: &SettingMap,
     ) -> Result<(Self, Config), Vec<Problem>> {
         end_mark::check(text).map_err(|problem| vec![problem])?;
-        // The count limits come first, because splitting the text reads the files of every entry.
-        sections::check_counts(text)?;
+        // The limits come first, because splitting the text reads the files of every entry.
+        sections::check_limits(text, directory)?;
         let document = Self::parse(text, directory);
         let mut rest = rest.clone();
         if let Ok(document) = &document {

@@ -50,6 +50,36 @@ fn inputs_of_ten_times_their_limit_are_refused_within_2_s_and_1_gib() {
 }
 
 #[test]
+fn ten_times_as_many_entries_or_named_bytes_as_allowed_are_refused_within_2_s_and_1_gib() {
+    let router = router("many");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(&format!("{INIT}; truncate -s 4M certificates"));
+    let refuse = |command: &str, text: String, limit: &str| {
+        std::fs::write(machine.dir.path().join("many"), text).unwrap();
+        machine.expect(&format!("{ULIMIT}; holdfast {command} many"), 1, &[limit]);
+    };
+
+    for (list, most) in [
+        ("radius", 2),
+        ("credential", 16),
+        ("ca", 64),
+        ("pool", 256),
+        ("target", 512),
+        ("service", 1_024),
+        ("connection", 16_384),
+    ] {
+        refuse("config apply", format!("[[{list}]]\n").repeat(10 * most), &format!("most {most} "));
+    }
+    refuse("config apply", "[[user]]\n".repeat(655_360), "400000 tables");
+
+    let ca = |n| format!("[[ca]]\nname = 'ca{n}'\ncertificate_file = 'certificates'\n");
+    refuse("config apply", (0..40).map(ca).collect(), "limit of 16 MiB");
+
+    refuse("user import", format!("name\nann{}\n", ",x".repeat(2_560)), "256 columns");
+    refuse("config import", "include none\n".repeat(81_920), "8192 include statements");
+}
+
+#[test]
 fn stated_maximum_lengths_work_and_one_more_byte_is_refused() {
     let router = router("long");
     let machine = Machine::new(&router, 1, "eth0", 24);

@@ -115,6 +115,25 @@ fn lost_secret_is_not_stored_and_a_cut_configuration_is_refused() {
     assert!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["token"].is_string());
 }
 
+/// The test of the help's examples cannot run these commands as the help shows them.
+#[test]
+fn commands_without_a_runnable_example_fail_with_standard_output_on_a_full_disk() {
+    let router = router("rest");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(&format!("{INIT}; holdfast user add ann --generate-password"));
+
+    for line in [
+        "holdfast capture --seconds 1 --write -",
+        "holdfast capture --seconds 1 --write capture.pcapng",
+        "holdfast config revert 2 --dry-run",
+        "holdfastd --version",
+        "holdfast-target --help",
+        "holdfast-witness --version",
+    ] {
+        machine.expect(&format!("{line} >/dev/full"), 1, &["cannot write to"]);
+    }
+}
+
 #[test]
 fn interrupted_init_says_so_and_is_finished_by_the_same_command() {
     let router = router("again");
