@@ -520,3 +520,71 @@ fn daemon_and_agent_log_through_the_projects_own_macros_and_not_tracing_directly
         }
     }
 }
+
+/// The source code whose messages can have users' names.
+const MESSAGE_SOURCES: &[&str] = &[
+    "appliance",
+    "crates/api/src",
+    "crates/config/src",
+    "crates/control/src",
+    "crates/convert/src",
+    "crates/eap/src",
+    "crates/ike/src",
+    "crates/member/src",
+    "crates/pki/src",
+    "crates/plan/src",
+    "crates/web/src",
+];
+
+/// The debug formats in that code whose values are not text, or whose results only programs read.
+const DEBUG_FORMATS: &[(&str, &str)] = &[
+    ("appliance/cli/commands/cluster/floating.rs", "{:?}"),
+    ("appliance/cli/commands/cluster/recovery.rs", "{:?}"),
+    ("appliance/cli/commands/init/resume.rs", "{:?}"),
+    ("appliance/cli/host_setup/appliance.rs", "{name:?}"),
+    ("appliance/cli/host_setup/tuning.rs", "{:?}"),
+    ("appliance/cli/host_setup/tuning.rs", "{cpus:?}"),
+    ("appliance/common/event_log.rs", "{value:?}"),
+    ("appliance/common/event_log/reference.rs", "{emitted:?}"),
+    ("appliance/common/socket_access.rs", "{timeout:?}"),
+    ("appliance/common/transport/greeting.rs", "{lane:?}"),
+    ("appliance/daemon/health_checks/probe.rs", "{limit:?}"),
+    ("appliance/daemon/settings/api_certificate.rs", "{:?}"),
+    ("crates/config/src/sections/connections.rs", "{meant:?}"),
+    ("crates/ike/src/policy/access/groups.rs", "{certificate_names:?}"),
+    ("crates/ike/src/policy/access/groups.rs", "{of_users:?}"),
+    ("crates/member/src/bgp/neighbour.rs", "{options:?}"),
+    ("crates/member/src/operator/route_list.rs", "{as_path:?}"),
+    ("crates/member/src/operator/sa_list.rs", "{integrity:?}"),
+    ("crates/member/src/operator/sa_list.rs", "{mode:?}"),
+    ("crates/member/src/operator/sa_list.rs", "{other:?}"),
+    ("crates/member/src/restart/memory.rs", "{:?}"),
+    ("crates/member/src/succession/config_digests.rs", "{what:?}"),
+    ("crates/member/src/succession/handover.rs", "{missing:?}"),
+];
+
+/// The debug format of a string escapes the vowel signs and accents of many scripts.
+#[test]
+fn messages_quote_names_with_the_common_function_and_not_the_debug_format() {
+    let mut files = Vec::new();
+    for place in MESSAGE_SOURCES {
+        rust_files(&root().join(place), &mut files);
+    }
+
+    let mut offences = Vec::new();
+    for file in &files {
+        let name = file.strip_prefix(root()).expect("a file of the repository").to_string_lossy();
+        let mut parts = name.trim_end_matches(".rs").split('/');
+        if parts.any(|it| it.ends_with("tests") || it == "testing") {
+            continue;
+        }
+
+        let mut code = shipped(&fs::read_to_string(file).expect("a source file is readable"));
+        for (_, allowed) in DEBUG_FORMATS.iter().filter(|(at, _)| *at == name) {
+            code = code.replace(allowed, "");
+        }
+        let lines = code.lines().map(str::trim).filter(|it| !it.starts_with("//"));
+        offences.extend(lines.filter(|it| it.contains(":?}")).map(|it| format!("{name}: {it}")));
+    }
+    assert!(offences.is_empty(), "use holdfast_api::quoted, or DEBUG_FORMATS: {offences:#?}");
+}
