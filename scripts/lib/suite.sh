@@ -7,11 +7,13 @@ SYSTEM_TESTS='binary_id(/^holdfast::(bad_input|bootstrap|capture|chaos|claims|cl
   or binary_id(holdfast::saved_clusters) and test(/^serving::/)
   or test(linux_6_1::)'
 
-# The system tests that `scripts/test` keeps: a tunnel, a failover, a login, NAT and BGP.
+# The system tests that `scripts/test` keeps: a tunnel, a failover, a login, NAT, direct clients and BGP.
 SMOKE_TESTS='test(=strongswan_connects_with_default_settings_and_flows_reach_every_backend)
   or test(=frozen_active_node_sends_no_traffic_when_it_wakes_after_a_failover)
   or test(=users::eap_mschapv2_login_completes_across_a_failover)
   or test(=nat::nat_delivery_map_local_and_an_on_link_pool_keep_their_downloads_through_a_failover)
+  or test(=direct::direct_and_vpn_clients_fetch_one_address_on_shared_interfaces_with_two_workers)
+  or test(=direct::admission::refused_direct_clients_reach_no_server_through_shared_interfaces)
   or test(=features::bgp_works_on_a_single_nic_with_nat_mapped_prefixes_services_and_access_rules)'
 
 # The slow tests that CI leaves to `scripts/test all`, because their subjects rarely change: other VPN clients, other

@@ -9,7 +9,7 @@ use crate::web::{LARGE_FILE, WHO};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, SocketAddrV4, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -93,8 +93,11 @@ impl Download {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start_at(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, TestbedError> {
-        Self::begin(namespace, server, None)
+    pub fn start_at(
+        namespace: &Namespace,
+        server: impl Into<SocketAddr>,
+    ) -> Result<Self, TestbedError> {
+        Self::begin(namespace, server.into(), None)
     }
 
     /// Starts an HTTP download of the large test file from the target `wanted`, or from any target
@@ -103,12 +106,12 @@ impl Download {
     /// # Errors
     /// Fails if the thread cannot start.
     pub fn start_from(namespace: &Namespace, wanted: Option<String>) -> Result<Self, TestbedError> {
-        Self::begin(namespace, SocketAddrV4::new(COMMON, HTTP_PORT), wanted)
+        Self::begin(namespace, (COMMON, HTTP_PORT).into(), wanted)
     }
 
     fn begin(
         namespace: &Namespace,
-        server: SocketAddrV4,
+        server: SocketAddr,
         wanted: Option<String>,
     ) -> Result<Self, TestbedError> {
         let shared = Arc::new(Shared::default());
@@ -148,7 +151,7 @@ impl Download {
 fn fetch_large(
     shared: &Shared,
     log: &mut DownloadLog,
-    server: SocketAddrV4,
+    server: SocketAddr,
     wanted: Option<&str>,
 ) -> io::Result<()> {
     let (mut stream, head, early) = connect_to_target(server, wanted)?;
@@ -163,7 +166,7 @@ fn fetch_large(
 /// Opens HTTP connections until one reaches the wanted target (backend server). The source port
 /// determines which target a connection reaches.
 fn connect_to_target(
-    server: SocketAddrV4,
+    server: SocketAddr,
     wanted: Option<&str>,
 ) -> io::Result<(TcpStream, Head, Vec<u8>)> {
     for _ in 0..CONNECTIONS_MAX {
@@ -212,8 +215,8 @@ fn record(progress: &mut Vec<(Timestamp, u64)>, at: Timestamp, total: u64) {
     }
 }
 
-fn request(server: SocketAddrV4, path: &str, limit: Duration) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(server), limit)?;
+fn request(server: SocketAddr, path: &str, limit: Duration) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&server, limit)?;
     stream.set_read_timeout(Some(limit))?;
     stream.set_write_timeout(Some(limit))?;
     stream.set_nodelay(true)?;
@@ -323,7 +326,7 @@ fn run_short_connections(left: &AtomicU32) -> ShortConnections {
 }
 
 fn request_target_name() -> io::Result<String> {
-    let mut stream = request(SocketAddrV4::new(COMMON, HTTP_PORT), WHO, SHORT_TIMEOUT)?;
+    let mut stream = request((COMMON, HTTP_PORT).into(), WHO, SHORT_TIMEOUT)?;
     let (head, mut body) = read_head(&mut stream)?;
     stream.read_to_end(&mut body)?;
     let named = String::from_utf8_lossy(&body).trim().to_owned();

@@ -101,7 +101,11 @@ secrets {{
     }
 }
 
-fn run_on<T: Send + 'static>(host: &Namespace, body: impl FnOnce() -> T + Send + 'static) -> T {
+/// Runs `body` in the network namespace `host`.
+pub(crate) fn run_on<T: Send + 'static>(
+    host: &Namespace,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let thread = host.spawn("requests", body).expect("a thread starts");
     thread.join().expect("the thread does not panic").expect("the thread enters the namespace")
 }
@@ -124,11 +128,15 @@ pub(crate) fn own_address(host: &Namespace) -> Ipv4Addr {
 
 /// Sends up to [`FLOWS`] requests to `server`, each in a new flow. Returns the different answers,
 /// and the error that ended the requests early.
-pub(crate) fn ask(host: &Namespace, server: SocketAddrV4) -> (BTreeSet<String>, Option<ErrorKind>) {
+pub(crate) fn ask(
+    host: &Namespace,
+    server: impl Into<SocketAddr>,
+) -> (BTreeSet<String>, Option<ErrorKind>) {
+    let server = server.into();
     run_on(host, move || {
         let mut answers = BTreeSet::new();
         for _ in 0..FLOWS {
-            let answer = if server == DNS { resolve(server) } else { get(server) };
+            let answer = if server == SocketAddr::V4(DNS) { resolve(DNS) } else { get(server) };
             match answer {
                 Ok(answer) => answers.insert(answer),
                 Err(error) => return (answers, Some(error.kind())),
@@ -139,8 +147,8 @@ pub(crate) fn ask(host: &Namespace, server: SocketAddrV4) -> (BTreeSet<String>, 
 }
 
 /// Requests the page `/who` from `server` over HTTP, and returns its body.
-fn get(server: SocketAddrV4) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(server), REQUEST_TIMEOUT)?;
+fn get(server: SocketAddr) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&server, REQUEST_TIMEOUT)?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     stream.write_all(b"GET /who HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();

@@ -1,11 +1,17 @@
 //! Tests services, RADIUS groups, access rules and overlapping partner networks together, with
 //! strongSwan, FreeRADIUS, nginx and dnsmasq. Needs root.
-#![allow(clippy::expect_used, clippy::panic, reason = "a test's helper fails its test")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "a test's helper fails its test and prints the cause"
+)]
 
 #[path = "../../support/common/mod.rs"]
 mod common;
 
 mod clients;
+mod direct;
 mod nat;
 mod servers;
 

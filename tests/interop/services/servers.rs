@@ -70,7 +70,8 @@ fn start_server(
     Ok(server)
 }
 
-/// Starts a web server that serves the testbed's large file and reports each client's address.
+/// Starts a web server that serves the testbed's large file, reports each client's address, and
+/// repeats the paths under `/echo/` on connections that it keeps open.
 pub(crate) fn start_nginx(
     testbed: &Testbed,
     host: &Namespace,
@@ -78,14 +79,18 @@ pub(crate) fn start_nginx(
 ) -> Result<Process, TestbedError> {
     let (dir, files) = (testbed.dir(&format!("nginx{number}")), testbed.memory_path("files"));
     let (prefix, root) = (dir.display().to_string(), files.display());
+    let has_ipv6 = Path::new("/proc/net/if_inet6").exists();
+    let ipv6 = if has_ipv6 { "listen [::]:8080; listen [::]:8081;" } else { "" };
     let text = format!(
         "daemon off;
 master_process off;
 pid {prefix}/nginx.pid;
 error_log stderr notice;
-events {{ }}
+events {{ worker_connections 12000; }}
 http {{
   access_log off;
+  keepalive_timeout 10m;
+  keepalive_requests 1000000;
   client_body_temp_path {prefix}/body;
   proxy_temp_path {prefix}/proxy;
   fastcgi_temp_path {prefix}/fastcgi;
@@ -94,10 +99,15 @@ http {{
   server {{
     listen 8080;
     listen 8081;
+    {ipv6}
     root {root};
     limit_rate {LIMIT_BYTES_PER_S};
     location = /who {{
       return 200 \"target{number} saw $remote_addr\";
+    }}
+    location /echo/ {{
+      limit_rate 0;
+      return 200 \"target{number} $uri;\";
     }}
   }}
 }}
