@@ -176,10 +176,10 @@ enum Command {
     /// Generate VPN profiles for users' devices.
     #[command(subcommand)]
     Client(client::ClientCommand),
-    /// Manage services, which balance ports over their own targets.
+    /// Manage services, which balance an address over servers.
     #[command(subcommand)]
     Service(service::Command),
-    /// Manage targets, the backend servers that receive the traffic.
+    /// Manage targets, the servers behind the services.
     #[command(subcommand)]
     Target(target::TargetCommand),
     /// Create or upgrade a cluster, and manage members and certificates.

@@ -609,13 +609,35 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
 }
 
 #[test]
+fn flow_list_tells_direct_clients_from_peers_if_there_are_any() {
+    let shown = |list| against(ResponseKind::FlowList(list), &["flow", "list", "--wide"]).0.out;
+    let mut list = samples::flows();
+    assert!(!shown(list.clone()).contains("CLIENT"));
+
+    list.flows.push(holdfast_api::Flow { direct: true, ..list.flows[0].clone() });
+    let out = shown(list);
+    let clients = out.lines().take(3).filter_map(|it| it.split_whitespace().nth(3));
+    assert_eq!(Vec::from_iter(clients), ["CLIENT", "peer", "direct"]);
+}
+
+#[test]
 fn cli_list_commands_have_stable_json_field_names() {
     let of = |answer, words: &[&str]| against(answer, words).0.json();
     let flows = of(ResponseKind::FlowList(samples::flows()), &["flow", "list", "--json"]);
     assert_eq!(keys(&flows), ["flows", "silent_workers", "truncated"]);
     assert_eq!(
         keys(&flows["flows"][0]),
-        ["destination", "idle_ms", "protocol", "service", "source", "target", "way", "worker"]
+        [
+            "destination",
+            "direct",
+            "idle_ms",
+            "protocol",
+            "service",
+            "source",
+            "target",
+            "way",
+            "worker"
+        ]
     );
     let targets = of(ResponseKind::TargetList(samples::targets(1)), &["target", "list", "--json"]);
     assert_eq!(

@@ -144,9 +144,11 @@ fn explanation(flow: &Explanation, width: Width) -> String {
         escape(&flow.destination),
         flow.worker
     );
-    for (title, journey) in
-        [("To the target", &flow.to_target), ("Back to the peer", &flow.to_peer)]
-    {
+    let [to_target, back] = match flow.direct {
+        true => ["From a direct client to the target", "Back to the client"],
+        false => ["To the target", "Back to the peer"],
+    };
+    for (title, journey) in [(to_target, &flow.to_target), (back, &flow.to_peer)] {
         if let Some(journey) = journey {
             text.push_str(&format!("\n{title}\n{}", self::journey(journey, width)));
         }

@@ -1,4 +1,4 @@
-//! `holdfast flow list`: lists the flows in the tunnels and their targets (backend servers).
+//! `holdfast flow list`: lists the load-balanced flows and their targets (backend servers).
 
 use crate::cli::answer::Outcome;
 use crate::cli::lists::{FlowRows, ListOptions};
@@ -11,7 +11,9 @@ use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FlowCommand {
-    /// List the flows in the tunnels and the target of each flow.
+    /// List the load-balanced flows and the target of each flow.
+    ///
+    /// If any listed flow uses no tunnel, CLIENT says whether a flow is from a `peer` or `direct`.
     #[command(after_help = examples!["holdfast flow list --where target=web1 --limit 20"])]
     List(ListOptions),
 }
@@ -53,6 +55,12 @@ fn flow_list(list: &FlowRows, width: Width) -> String {
     let has_services = list.flows.iter().any(|flow| !matches!(&*flow.service, "" | "default"));
     let table = match has_services {
         true => table.column(Column::Text("SERVICE"), |flow| dash(&flow.service)),
+        false => table,
+    };
+    let table = match list.flows.iter().any(|flow| flow.direct) {
+        true => {
+            table.column(Column::Key("CLIENT"), |flow| if flow.direct { "direct" } else { "peer" })
+        }
         false => table,
     };
     let table = table

@@ -23,12 +23,12 @@ use std::path::Path;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// List the services, and the state of each of their targets.
+    /// List the services, and the state of each of their servers (targets).
     ///
-    /// The default service gets the traffic that no named service matches. HEALTHY counts the
-    /// targets that are healthy and not draining. CHECK in the second table is the result of the
-    /// service's health check, and the reasons for failed checks follow. FLOWS counts all
-    /// flows since this member became the owner; `holdfast target list` has the open ones.
+    /// HEALTHY counts the servers that are healthy and not draining. CHECK in the second table is the
+    /// result of the service's health check. FLOWS counts all flows since this member became the
+    /// owner; `holdfast target list` has the open ones. The reasons for failed checks follow, and so
+    /// do the prefixes from which a service admits clients without a tunnel.
     #[command(after_help = examples!["holdfast service list", "holdfast service list --where name=web --watch"])]
     List(ListOptions),
     /// Show a service's options.
@@ -39,11 +39,16 @@ pub(super) enum Command {
     },
     /// Add or update a service on all members. Omitted options keep their values.
     ///
-    /// A target that a service lists leaves the default service, unless the target has the option
-    /// `default_service`. If that would empty a default service that has addresses, the command needs
+    /// A service balances an address and its ports over servers. Only VPN peers can reach it, unless
+    /// you add --direct-from.
+    ///
+    /// If you use the default service: a target leaves it when a service lists that target, unless
+    /// the target has the option `default_service`. If no target would remain, the command needs
     /// --keep-in-default or --leave-default.
     #[command(after_help = examples![
         "holdfast service add shop --address 10.200.0.1 --port 80 --server 10.0.1.40 --server 10.0.1.41",
+        "holdfast service add intranet --address 10.0.1.101 --port 80 --server 10.0.1.40 \\",
+        "  --direct-from 10.0.1.0/24 --direct-nat 10.0.1.102",
         "holdfast service add web --address 10.200.0.1 --protocol tcp --port 443 \\",
         "  --target web1 --target web2=3 --check tcp:443",
         "holdfast service add dns --address 10.200.0.1 --port 53 --target web2 --backup web1",
@@ -177,7 +182,21 @@ fn tables(services: &[Row<BalancedService>], width: Width) -> String {
         let place = shard.map(|it| format!(" on shard {it}")).unwrap_or_default();
         Some(format!("\n{}", escape(&format!("Target {name} fails in {service}{place}: {reason}"))))
     });
-    format!("{}\n\n{targets}{}", overview.trim_end(), String::from_iter(failures))
+    let remarks = failures.chain(services.iter().filter_map(|it| direct_clients(it)));
+    format!("{}\n\n{targets}{}", overview.trim_end(), String::from_iter(remarks))
+}
+
+/// Returns the line that names a service's direct clients, if it admits any.
+fn direct_clients(service: &BalancedService) -> Option<String> {
+    service.direct_from.first()?;
+
+    let (name, prefixes) = (&service.name, service.direct_from.join(", "));
+    let nat =
+        service.direct_nat.as_ref().map(|it| format!(", with NAT to {it}")).unwrap_or_default();
+    let open: u64 = service.targets.iter().map(|it| it.direct_open_flows).sum();
+    let line =
+        format!("Service {name} admits direct clients from {prefixes}{nat}; open flows: {open}");
+    Some(format!("\n{}", escape(&line)))
 }
 
 /// Formats a service's protocols, ports and backend port for `holdfast service list`, such as

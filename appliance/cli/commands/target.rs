@@ -62,6 +62,9 @@ pub(super) enum TargetCommand {
         options: UndrainOptions,
     },
     /// Add or update a target on all members. Omitted options keep their values.
+    ///
+    /// `holdfast service add` creates the targets for unchanged servers. Add a target yourself to
+    /// choose its delivery, or to use the default service.
     #[command(after_help = examples![
         "holdfast target add web1 10.0.1.20 --delivery nat",
         "holdfast target add web2 10.0.1.21 --delivery nat --weight 2",

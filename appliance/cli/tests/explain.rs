@@ -75,6 +75,16 @@ Back to the peer
 }
 
 #[test]
+fn explain_says_that_a_direct_client_is_not_a_peer() {
+    let direct = Explanation { direct: true, child_sa: None, ..explanation() };
+    let ran = explain(direct, &["explain", "10.0.1.50"]).0;
+
+    assert_eq!(ran.exit, Exit::Ok);
+    assert!(ran.out.contains("\nFrom a direct client to the target\n"), "{}", ran.out);
+    assert!(ran.out.contains("\nBack to the client\n"), "{}", ran.out);
+}
+
+#[test]
 fn explain_prints_the_reason_and_fix_for_a_dropped_flow() {
     let dropped = Journey {
         drop_reason: "no_policy".into(),

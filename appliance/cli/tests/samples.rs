@@ -194,6 +194,7 @@ pub(super) fn flows() -> FlowList {
         idle_ms: 192_000,
         worker: 1,
         way: "distributed".into(),
+        direct: false,
     };
     FlowList { flows: vec![flow], truncated: true, ..FlowList::default() }
 }

@@ -64,6 +64,21 @@ fn service_list_joins_its_pages_and_shows_each_service_and_its_targets() {
 }
 
 #[test]
+fn service_list_names_the_direct_clients_of_a_service() {
+    let mut pages = pages();
+    if let ResponseKind::ServiceList(second) = &mut pages[1] {
+        let web = &mut second.services[0];
+        web.direct_from = vec!["10.0.1.0/24".into(), "10.0.2.0/24".into()];
+        web.direct_nat = Some("10.0.1.102".into());
+        web.targets.iter_mut().for_each(|it| it.direct_open_flows = 2);
+    }
+
+    let (ran, _) = against_all(pages, &["service", "list"]);
+    let line = "Service web admits direct clients from 10.0.1.0/24, 10.0.2.0/24, with NAT to 10.0.1.102; open flows: 4";
+    assert_eq!(ran.out.lines().last(), Some(line));
+}
+
+#[test]
 fn unused_default_service_is_listed_only_in_json() {
     let mut pages = pages();
     if let ResponseKind::ServiceList(first) = &mut pages[0] {

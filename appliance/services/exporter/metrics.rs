@@ -201,12 +201,16 @@ mod tests {
                 draining: !healthy,
                 backup: healthy,
                 connections: 7,
+                direct_open_flows: 3,
                 ..ServiceTarget::default()
             };
             sample.services.push(BalancedService {
                 name: name.into(),
                 healthy_targets: healthy.into(),
                 targets: vec![target],
+                direct_from: Vec::from_iter(healthy.then(|| "10.0.1.0/24".to_owned())),
+                direct_nat: Some("10.0.1.102".into()),
+                direct_nat_ports_free: Some(9),
                 ..BalancedService::default()
             });
         }
@@ -222,6 +226,14 @@ mod tests {
             r#"target_flows_total{service="dns",target="host1"} 7.0"#,
         ] {
             assert!(text.contains(&format!("\nholdfast_service_{line}\n")), "{line}:\n{text}");
+        }
+
+        for (name, series) in [
+            ("holdfast_direct_open_flows", r#"{service="dns",target="host1"} 3.0"#),
+            ("holdfast_direct_nat_ports_free", r#"{address="10.0.1.102"} 9.0"#),
+        ] {
+            let all = text.lines().filter_map(|it| it.strip_prefix(name));
+            assert_eq!(Vec::from_iter(all), [series]);
         }
     }
 

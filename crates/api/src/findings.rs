@@ -64,6 +64,15 @@ finding_codes! {
         DefaultServiceEmptied = "default_service_emptied";
         /// A drain takes the last healthy target out of a service.
         ServiceEmptied = "service_emptied";
+        /// Clients outside any tunnel reach a service. Access rules do not apply to them.
+        DirectAccess = "direct_access";
+        /// Clients outside any tunnel no longer reach a service, or some of its addresses or ports.
+        DirectAccessLost = "direct_access_lost";
+        /// A service's `direct_from` has addresses of a pool or a remote network, from which no clear
+        /// packet is admitted.
+        DirectOverlap = "direct_overlap";
+        /// A pool or a remote network takes addresses from which a service has admitted direct clients.
+        DirectClientsDisplaced = "direct_clients_displaced";
         /// A removed user, or a replaced password or key, works again.
         CredentialRevived = "credential_revived";
         /// A file or a replaced entry omits an option which restricted access.

@@ -1,6 +1,7 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
 mod access;
+mod direct;
 mod nat;
 mod networks;
 mod ports;

@@ -24,6 +24,8 @@ const RADIUS_SERVER: &str = "a RADIUS server";
 /// may also use.
 const COMMON_ADDRESS: &str = "a common address";
 const SERVICE_ADDRESS: &str = "a service address";
+/// The label of an address in `direct_nat`, which several services may share.
+const DIRECT_NAT_ADDRESS: &str = "a NAT address for direct clients";
 
 /// The hosts and networks that the configuration names, each with its description. Address pools
 /// and traffic selectors are checked for collisions with them.
@@ -101,6 +103,8 @@ impl LocalAddresses {
         // These come last, so that an address that is also another host's keeps that description.
         let named = traffic.services.iter().flat_map(|it| &it.addresses);
         named.for_each(|it| add(Some(*it), SERVICE_ADDRESS));
+        let direct = traffic.services.iter().filter_map(|it| it.direct.as_ref());
+        direct.for_each(|it| add(it.nat.map(IpAddr::from), DIRECT_NAT_ADDRESS));
         let mut inside = vec![range_of(addresses.inside_prefix)];
         inside.extend(addresses.inside_prefix_v6.map(range_of_network));
         Self { hosts, inside, outside }
@@ -192,6 +196,17 @@ impl LocalAddresses {
             let what =
                 format!("service {:?} has the address {host}, which is {whose}", service.name);
             problems.add(offset, what, "give the service an address that no host uses as its own");
+        }
+
+        let nat = service.direct.as_ref().and_then(|it| it.nat);
+        if let Some((host, whose)) = nat.and_then(|it| self.hosts.get_key_value(&IpAddr::V4(it)))
+            && whose != DIRECT_NAT_ADDRESS
+        {
+            let what =
+                format!("service {:?} has {host} as direct_nat, which is {whose}", service.name);
+            let remedy =
+                "choose an unused address, so that servers can tell direct clients from peers";
+            problems.add(offset, what, remedy);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Parses the `[[service]]` entries, which balance some addresses and ports over their own targets.
 
 mod conflicts;
+mod direct;
 
 pub(super) use conflicts::check;
 
@@ -25,7 +26,7 @@ use toml::de::DeValue;
 pub const DEFAULT_SERVICE: &str = "default";
 /// The maximum length of a service's name, which is a label of its metrics.
 const NAME_BYTES_MAX: usize = 63;
-/// The maximum number of addresses, of protocols and of port ranges in one service.
+/// The maximum number of addresses, of protocols, of port ranges and of prefixes in one service.
 const LIST_MAX: usize = 64;
 /// The maximum number of different addresses in all named services. Each target must have them all.
 const ADDRESSES_MAX: usize = 1_024;
@@ -127,6 +128,7 @@ fn service(
             .map(|at| at.value),
     };
     let affinity = s.or(options::service::AFFINITY, defaults.affinity, word(AFFINITIES)).value;
+    let direct = direct::read(&s);
     // A default in place of an invalid list would cause errors about overlaps that do not exist.
     let is_invalid = s.has(options::service::ADDRESSES) && addresses.is_none()
         || s.has(options::service::PROTOCOLS) && protocols.is_none()
@@ -216,6 +218,7 @@ fn service(
         check,
         affinity,
         policy,
+        direct,
     })
 }
 

@@ -24,6 +24,8 @@ static NEW_OPTIONS: &[&Declaration] = &[
     connection::FORCE_UDP,
     connection::PROBE_HOST,
     connection::PROBE_SOURCE,
+    service::DIRECT_FROM,
+    service::DIRECT_NAT,
 ];
 
 /// All sections, in the order of the reference page and of `holdfast config show`.

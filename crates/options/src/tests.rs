@@ -128,6 +128,8 @@ fn only_a_statement_that_sets_a_new_option_is_reported_as_new() {
         Some("allow_nat_bypass")
     );
     assert_eq!(new("connection.branch", "force_udp = true"), Some("force_udp"));
+    assert_eq!(new("service.web", "direct_from = ['10.0.1.0/24']"), Some("direct_from"));
+    assert_eq!(new("service.web", "direct_nat = '10.0.1.102'"), Some("direct_nat"));
     assert_eq!(new("tunnel.fail_open", "fail_open = true"), None);
     assert_eq!(new("connection.allow_nat_bypass", "name = 'allow_nat_bypass'"), None);
 }

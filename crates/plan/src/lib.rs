@@ -17,6 +17,7 @@ mod consequences;
 mod credentials;
 mod crls;
 mod defaults;
+mod direct;
 mod files;
 mod omissions;
 mod partners;
@@ -151,6 +152,7 @@ fn of_settings(request: &Request, named: &BTreeSet<String>, both: [Parsed<'_>; 2
     let mut found = checks::added(named, both);
     found.extend(users::findings(named, both));
     found.extend(defaults::findings(named, both));
+    found.extend(direct::findings(both.map(|it| it.traffic)));
     if named.iter().any(|name| connection::SECTION.has(name)) {
         found.extend(partners::unrestricted_tunnels(both));
         found.extend(partners::short_keys(both));

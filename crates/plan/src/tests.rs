@@ -156,6 +156,16 @@ fn further_service_address_is_a_hazard_for_the_connections_without_local_ts() {
 }
 
 #[test]
+fn site_within_the_prefixes_of_direct_clients_needs_consent() {
+    let office = HUB.to_owned() + &service("web", "192.0.2.101", 443);
+    let office = office + "direct_from = ['10.1.0.0/16']\n";
+
+    let nested = office.replace("10.60.0.0/16", "10.1.7.0/24");
+    assert_eq!(hazards(&office, &nested), ["direct_clients_displaced"]);
+    assert_eq!(hazards(&nested, &office), [""; 0]);
+}
+
+#[test]
 fn further_ca_is_a_hazard_for_the_connections_without_cas() {
     let staff = "[[connection]]\nname = 'staff'\nauth = 'certificate'\nlocal_auth = 'psk'\n\
         psk = 'the key for the staff'\nremote_ts = ['10.62.0.0/16']\n";

@@ -12,19 +12,22 @@ use clap::Args;
 use holdfast_api::{ChangeSettings, FailureCode, FindingCode, Setting, Settings};
 use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use toml::{Table, Value};
 
 /// The argument of `--unset` that removes all backup targets.
 const BACKUP: &str = "backup";
+/// The last line of `holdfast service add` for a service without direct clients.
+const PEERS_ONLY: &str =
+    "Only VPN peers can reach this service. To admit other clients, add --direct-from PREFIX.";
 
 #[derive(Debug, Args)]
 pub(in crate::cli::commands) struct ServiceArguments {
     /// The service's name.
     name: String,
-    /// An address at which peers reach the service. May be repeated. By default, a new service has
-    /// the addresses of the default service.
+    /// An address at which clients reach the service. May be repeated. By default, a new service has
+    /// the addresses in `addresses.service`, if there are any.
     #[arg(long = "address", value_name = "ADDRESS", value_delimiter = ',')]
     addresses: Vec<IpAddr>,
     /// An IP protocol, such as tcp, udp or 47. May be repeated. By default, a new service has all
@@ -35,18 +38,26 @@ pub(in crate::cli::commands) struct ServiceArguments {
     /// all ports.
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',')]
     ports: Vec<String>,
-    /// The port on which the targets listen, if it differs from the service's only port.
+    /// The port on which the servers listen, if it differs from the service's only port.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     target_port: Option<u16>,
-    /// Add a server as a target with NAT delivery. May be repeated. By default, a new service with
-    /// servers has only tcp, a tcp check and --avoid-silent-targets.
+    /// Add a server, which needs no preparation (NAT delivery). May be repeated. By default, a new
+    /// service with servers has only tcp, a tcp check and --avoid-silent-targets.
     #[arg(long = "server", value_name = "[NAME=]ADDRESS[:PORT]", value_delimiter = ',')]
     servers: Vec<Server>,
-    /// Take the target with this name or address out of the service. May be repeated.
+    /// Take the server with this name or address out of the service. May be repeated.
     #[arg(long = "remove-server", value_name = "SERVER")]
     removed: Vec<String>,
-    /// A regular target or a server's address, optionally with its weight in this service. May be
-    /// repeated, and replaces all regular targets.
+    /// Admit TCP clients from this prefix without a tunnel or a login. May be repeated, and replaces
+    /// the list. `--unset direct_from` leaves the service to VPN peers.
+    #[arg(long, value_name = "PREFIX", value_delimiter = ',')]
+    direct_from: Vec<String>,
+    /// An unused address of the servers' network, from which servers with NAT delivery get the
+    /// connections of the clients in --direct-from.
+    #[arg(long, value_name = "ADDRESS")]
+    direct_nat: Option<Ipv4Addr>,
+    /// A target from `holdfast target add`, or a server's address, optionally with its weight in this
+    /// service. May be repeated, and replaces all servers except the backups.
     #[arg(long = "target", value_name = "NAME[=WEIGHT]")]
     targets: Vec<String>,
     /// A target that gets new flows only while no regular target is healthy. May be repeated, and
@@ -89,11 +100,14 @@ pub(super) struct Edit {
     pub(super) request: ChangeSettings,
     /// Whether servers are added to a service that has no address of its own.
     inherits_addresses: bool,
+    /// Whether the service admits clients outside tunnels after the change.
+    pub(super) has_direct_clients: bool,
 }
 
 /// Adds or updates a service.
 pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
-    let Edit { request, inherits_addresses } = prepare(&fetch(socket)?, arguments)?;
+    let Edit { request, inherits_addresses, has_direct_clients } =
+        prepare(&fetch(socket)?, arguments)?;
     if inherits_addresses && !has_default_address(socket)? {
         return Err(Fault::usage(
             format!("service {:?} needs an address", arguments.name),
@@ -112,7 +126,13 @@ pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
             ));
         }
     }
-    change(socket, request, &options, &setting_name(service::SECTION, &arguments.name))
+
+    let note = setting_name(service::SECTION, &arguments.name);
+    let mut answer = change(socket, request, &options, &note)?;
+    if !has_direct_clients {
+        answer.text = format!("{}\n{PEERS_ONLY}", answer.text);
+    }
+    Ok(answer)
 }
 
 fn has_default_address(socket: &Path) -> Result<bool, Fault> {
@@ -182,6 +202,7 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
     }
 
     let inherits_addresses = !servers.is_empty() && !entry.has(service::ADDRESSES);
+    let has_direct_clients = !entry.items(service::DIRECT_FROM).is_empty();
     let mut request = edit_request(settings.revision, vec![entry.to_setting()]);
     services.push(entry);
     request.settings.extend(servers.created.iter().map(Entry::to_setting));
@@ -195,7 +216,7 @@ pub(super) fn prepare(settings: &Settings, new: &ServiceArguments) -> Result<Edi
             request.settings.push(target.to_setting());
         }
     }
-    Ok(Edit { request, inherits_addresses })
+    Ok(Edit { request, inherits_addresses, has_direct_clients })
 }
 
 /// Returns `name`, unless it is that of the default service.
@@ -250,6 +271,8 @@ impl ServiceArguments {
         entry.update(service::PORTS, list(&self.ports));
         entry.update(service::TARGET_PORT, self.target_port.map(i64::from));
         entry.update(service::AFFINITY, self.affinity.as_deref());
+        entry.update(service::DIRECT_FROM, list(&self.direct_from));
+        entry.update(service::DIRECT_NAT, self.direct_nat.map(|it| it.to_string()));
 
         if let Some(before) = before {
             move_default_check(before, entry);

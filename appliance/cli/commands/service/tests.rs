@@ -154,6 +154,25 @@ fn server_joins_a_service_without_changing_its_other_targets_or_options() {
 }
 
 #[test]
+fn direct_clients_are_added_replaced_and_removed_with_flags() {
+    let nat = format!("{}\ndirect_nat = '10.0.1.102'", SHOP.1);
+    let office = format!("{nat}\ndirect_from = ['10.0.1.0/24', '10.0.2.0/24']");
+    let branch = format!("{nat}\ndirect_from = ['10.0.3.0/24']");
+
+    for (before, flags, after) in [
+        (SHOP.1, "--direct-from 10.0.1.0/24,10.0.2.0/24 --direct-nat 10.0.1.102", office.as_str()),
+        (office.as_str(), "--port 80", office.as_str()),
+        (office.as_str(), "--direct-from 10.0.3.0/24", branch.as_str()),
+        (office.as_str(), "--unset direct_from --unset direct_nat", SHOP.1),
+    ] {
+        let settings = settings(&[UNNAMED, NAMED, (SHOP.0, before)]);
+        let edit = add(&settings, &format!("shop {flags}")).unwrap();
+        assert_writes(&edit, &[(SHOP.0, after)]);
+        assert_eq!(edit.has_direct_clients, after != SHOP.1, "{flags}");
+    }
+}
+
+#[test]
 fn only_unnamed_servers_are_removed_with_their_last_service() {
     let removed = |request: holdfast_api::ChangeSettings| {
         Vec::from_iter(

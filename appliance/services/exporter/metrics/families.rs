@@ -4,8 +4,8 @@ use super::maintenance;
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
 use holdfast_api::{
-    ClusterStatus, ConnectionInfo, ConnectionState, FailureCode, Health, MemberInfo, Named,
-    Partners, PoolUse, Problem, ProblemCode, ServiceTarget, Target,
+    BalancedService, ClusterStatus, ConnectionInfo, ConnectionState, FailureCode, Health,
+    MemberInfo, Named, Partners, PoolUse, Problem, ProblemCode, ServiceTarget, Target,
 };
 use prometheus_client::registry::Unit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -585,6 +585,19 @@ single(codes.filter(|code| conflicts.contains(code)).count() as f64)
         |it| by_service_target(it, |target| target.connections as f64),
     )
     .labels(&["service", "target"]),
+    gauge(
+        "direct_open_flows",
+        "Number of the direct clients' flows of a service on a target that have not ended, as far as \
+         this member knows them.",
+        direct_open_flows,
+    )
+    .labels(&["service", "target"]),
+    gauge(
+        "direct_nat_ports_free",
+        "Number of ports of a `direct_nat` address that no connection or handshake has.",
+        direct_nat_ports_free,
+    )
+    .labels(&["address"]),
     counter(
         "dropped_packets",
         "Packets that this member dropped or that were lost at one of its ports, by drop \
@@ -694,7 +707,27 @@ fn by_target(sample: &Sample, value: fn(&Target) -> f64) -> Series {
 }
 
 fn by_service_target(sample: &Sample, value: fn(&ServiceTarget) -> f64) -> Series {
-    let series = sample.services.iter().flat_map(|service| {
+    by_target_of(sample.services.iter(), value)
+}
+
+fn direct_open_flows(sample: &Sample) -> Series {
+    let admitting = sample.services.iter().filter(|it| !it.direct_from.is_empty());
+    by_target_of(admitting, |target| target.direct_open_flows as f64)
+}
+
+/// Returns one series for each address, although several services may share it.
+fn direct_nat_ports_free(sample: &Sample) -> Series {
+    let services = sample.services.iter();
+    let free: BTreeMap<_, _> =
+        services.filter_map(|it| it.direct_nat.clone().zip(it.direct_nat_ports_free)).collect();
+    free.into_iter().map(|(address, ports)| (vec![address], f64::from(ports))).collect()
+}
+
+fn by_target_of<'a>(
+    services: impl Iterator<Item = &'a BalancedService>,
+    value: fn(&ServiceTarget) -> f64,
+) -> Series {
+    let series = services.flat_map(|service| {
         let targets = service.targets.iter();
         targets.map(move |it| (vec![service.name.clone(), it.name.clone()], value(it)))
     });

@@ -118,7 +118,13 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
     sample.status.pools.push(holdfast_api::PoolUse::default());
     sample.status.radius.push(holdfast_api::RadiusHealth::default());
     let targets = vec![ServiceTarget::default()];
-    sample.services.push(BalancedService { targets, ..BalancedService::default() });
+    sample.services.push(BalancedService {
+        targets,
+        direct_from: vec!["10.0.1.0/24".into()],
+        direct_nat: Some("10.0.1.102".into()),
+        direct_nat_ports_free: Some(1),
+        ..BalancedService::default()
+    });
     sample.connections.insert("road".into(), Connection::default());
     let state = holdfast_api::ConnectionState::Up.into();
     let connection =

@@ -178,6 +178,9 @@ pub struct Flow {
     /// the inside network; otherwise "distributed".
     #[prost(string, tag = "60")]
     pub way: ::prost::alloc::string::String,
+    /// Whether the flow belongs to a direct client, which uses no tunnel.
+    #[prost(bool, tag = "61")]
+    pub direct: bool,
 }
 /// A request for one page of a `ServiceList`. Each page contains the request for the next page.
 #[derive(Eq)]
@@ -243,6 +246,15 @@ pub struct BalancedService {
     /// The service's state: "ok", "degraded" or "down".
     #[prost(string, tag = "11")]
     pub state: ::prost::alloc::string::String,
+    /// The prefixes from which clients reach the service outside a tunnel; empty if only peers can.
+    #[prost(string, repeated, tag = "12")]
+    pub direct_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The address from which targets with NAT delivery get the connections of direct clients.
+    #[prost(string, optional, tag = "13")]
+    pub direct_nat: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number of free ports of `direct_nat`, which other services may share.
+    #[prost(uint32, optional, tag = "14")]
+    pub direct_nat_ports_free: ::core::option::Option<u32>,
 }
 /// A target (backend server) in one service.
 #[derive(Eq)]
@@ -293,6 +305,9 @@ pub struct ServiceTarget {
     /// The longest time that the health checks need to notice a failure, in milliseconds.
     #[prost(uint64, tag = "14")]
     pub check_delay_ms: u64,
+    /// The number of the flows in `open_flows` that belong to direct clients.
+    #[prost(uint64, tag = "15")]
+    pub direct_open_flows: u64,
 }
 /// A command to drain a target in one service, or to return it to that service.
 #[derive(Eq)]

@@ -133,6 +133,9 @@ pub struct Explanation {
     /// none.
     #[prost(string, tag = "12")]
     pub service: ::prost::alloc::string::String,
+    /// Whether the flow is explained as that of a direct client, which uses no tunnel.
+    #[prost(bool, tag = "13")]
+    pub direct: bool,
 }
 /// The processing of a flow's packets in one direction.
 #[derive(Eq)]

@@ -458,6 +458,12 @@ problems! {
     TargetPathFailed = target_path_failed(target, service, destination, cause, fix) about target:
         "target {target} of service {service} answers neither peers nor probes at {destination}; probably {cause}",
         "{fix}";
+    DirectPathFailed = direct_path_failed(target, service, source, fix) about target:
+        "target {target} answers no TCP handshake of service {service} from {source}, on the path of direct clients",
+        "{fix}";
+    DirectAddressAnswered = direct_address_answered(target, address) about target:
+        "target {target} answers ARP or neighbor discovery for the service address {address}, and takes direct clients from the gateway",
+        "on the target, keep the address on lo only, and set net.ipv4.conf.all.arp_ignore=1 and arp_announce=2";
     TargetMtuTooSmall = target_mtu_too_small(target, mtu, needed) about target:
         "the path to target {target} carries packets of {mtu} bytes, but not of {needed}",
         "raise the MTU of the target, and of the routers on the way to it";

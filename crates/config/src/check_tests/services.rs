@@ -40,6 +40,7 @@ fn service_options_are_parsed_and_omitted_ones_are_inherited() {
         check: None,
         affinity: Affinity::Identity,
         policy: ServicePolicy::default(),
+        direct: None,
     };
     assert_eq!(config.services[0], expected);
     let rest = &config.services[1];

@@ -44,6 +44,7 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
     }
     check_overlaps(&config.services, &targets, &places.services, problems);
     check_ids(config, places, problems);
+    super::direct::check(config, &targets, places, problems);
     let listed: BTreeSet<TargetId> =
         config.services.iter().flat_map(|it| &it.backends).map(|it| it.target).collect();
     for (target, offset) in config.targets.iter().zip(&places.targets) {

@@ -263,6 +263,7 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             (policy.min_healthy.is_some(), "min_healthy"),
             (policy.reset_on_failure, "reset_on_failure"),
             (policy.avoid_silent_targets == Some(true), "avoid_silent_targets"),
+            (service.direct.is_some(), "direct_from"),
         ] {
             refuse(is_used, *offset, &format!("service {:?}: {feature}", service.name));
         }

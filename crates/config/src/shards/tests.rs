@@ -115,6 +115,11 @@ fn every_shard_reports_the_same_conflict_with_its_place_and_a_fix() {
             file(3) + "[[service]]\nname = 'a'\ntargets = ['web1']\navoid_silent_targets = true\n",
             "avoid_silent_targets cannot be used",
         ),
+        (
+            file(3)
+                + "[[service]]\nname = 'a'\ntargets = ['web1']\nports = [80]\ndirect_from = ['::/0']\n",
+            "direct_from cannot be used",
+        ),
     ] {
         let problems = parse(&text, 0).expect_err(expected);
         let found = problems.iter().find(|it| it.what.contains(expected));

@@ -203,4 +203,15 @@ section! {
     AFFINITY => name: "affinity", kind: Keyword(&["flow", "peer", "identity"]), values: "",
         default: Sampled("tunnel.affinity", r#""flow""#), content: Public, access: Neutral,
         omission: Harmless, change: Immediate;
+
+    /// The prefixes from which [direct clients](services.md#serve-clients-outside-the-vpn) reach the
+    /// service's TCP ports without a tunnel or a login. Access rules do not apply to these clients.
+    /// It requires `ports`. With NAT delivery, each prefix must be an IPv4 /8 or narrower.
+    DIRECT_FROM => name: "direct_from", kind: Texts, values: "at most 64 prefixes", default: Empty,
+        content: Public, access: Neutral, omission: Harmless, change: Immediate;
+
+    /// The source address of the direct clients' connections to targets with NAT delivery. Such
+    /// targets require it. Services can share the address with each other, but not with the peers.
+    DIRECT_NAT => name: "direct_nat", kind: Text, values: "an unused IPv4 address", default: Unset,
+        content: Public, access: Neutral, omission: Harmless, change: Immediate;
 }

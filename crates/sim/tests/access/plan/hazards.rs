@@ -6,7 +6,10 @@ use holdfast_api::{FindingCode, Severity};
 use holdfast_config::Check;
 
 /// The consequences that are at most a warning.
-const HARMLESS: [FindingCode; 6] = [
+const HARMLESS: [FindingCode; 9] = [
+    FindingCode::DirectAccess,
+    FindingCode::DirectAccessLost,
+    FindingCode::DirectOverlap,
     FindingCode::DefaultServiceChanged,
     FindingCode::PresentKept,
     FindingCode::PasswordWeak,
@@ -15,9 +18,12 @@ const HARMLESS: [FindingCode; 6] = [
     FindingCode::ProfilesOutdated,
 ];
 
-/// The hazards of commands that change no setting, so that no trial's plan has them. Each names the
-/// test that shows its harm.
-const OF_COMMANDS: [FindingCode; 1] = [
+/// The hazards that no trial's plan has, each with the reason and with its own test.
+const WITHOUT_TRIAL: [FindingCode; 2] = [
+    // The surveys have only peers, and no direct clients.
+    // `site_that_takes_the_addresses_of_known_direct_clients_is_a_hazard`
+    FindingCode::DirectClientsDisplaced,
+    // A drain changes no setting.
     // `draining_the_last_healthy_target_needs_consent_in_every_form_and_on_every_member`
     FindingCode::ServiceEmptied,
 ];
@@ -105,7 +111,7 @@ const FORMS: [Hazard; 7] = [
 pub(super) fn needless(trials: &[Trial]) -> Vec<Hazard> {
     let consequences = FindingCode::ALL.iter();
     let consequences =
-        consequences.filter(|it| !HARMLESS.contains(it) && !OF_COMMANDS.contains(it));
+        consequences.filter(|it| !HARMLESS.contains(it) && !WITHOUT_TRIAL.contains(it));
     let checks = Check::ALL.iter();
     let checks =
         checks.filter(|it| !HARMLESS_CHECKS.contains(it) && !BEYOND_SIMULATION.contains(it));
@@ -118,7 +124,7 @@ pub(super) fn needless(trials: &[Trial]) -> Vec<Hazard> {
 
 /// Returns the codes that the lists exempt, although a plan has them as a hazard.
 pub(super) fn underrated(trials: &[Trial]) -> Vec<&'static str> {
-    let listed = HARMLESS.iter().chain(&OF_COMMANDS).map(|it| it.name());
+    let listed = HARMLESS.iter().chain(&WITHOUT_TRIAL).map(|it| it.name());
     let listed = listed.chain(HARMLESS_CHECKS.iter().map(|it| it.name()));
 
     let findings = trials.iter().flat_map(|it| &it.findings);
