@@ -6,10 +6,10 @@ use crate::support::clock::Tsc;
 use crate::support::frames::{INSIDE_MAC, Load, OTHER_MAC, OUTSIDE_MAC};
 use crate::support::report;
 use crate::support::setup::{self, Direction};
-use holdfast_crypto::Engine;
+use holdfast_crypto::{AeadBurst, Engine};
 use holdfast_datapath::{Controls, Tables, Worker};
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
-use holdfast_packet::{BURST, HeapBuf, Nanos, PacketBuf, Side, frame};
+use holdfast_packet::{BURST, FlowKey, HeapBuf, Nanos, PacketBuf, Side, frame};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,8 +30,17 @@ impl Gateway {
         tables: Tables,
         parameters: impl Fn(u32) -> ChildSaParameters,
     ) -> Self {
+        Self::with_aead(load, tables, parameters, Box::new(Engine))
+    }
+
+    pub(crate) fn with_aead(
+        load: &Load,
+        tables: Tables,
+        parameters: impl Fn(u32) -> ChildSaParameters,
+        aead: Box<dyn AeadBurst>,
+    ) -> Self {
         let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(LoopPort::new);
-        let (parts, mut controls) = setup::parts(outside, inside, load, Box::new(Engine));
+        let (parts, mut controls) = setup::parts(outside, inside, load, aead);
         controls.publisher.publish(Arc::new(Tables { generation: 2, ..tables }));
         let (mut worker, now) = (Worker::new(parts), Nanos::from_secs(1));
         for sa in 0..load.sas {
@@ -72,6 +81,12 @@ impl Gateway {
         assert_eq!(sent, frames.len(), "lost: {:?}", self.worker.counters());
         cycles
     }
+
+    /// Forwards one frame, and returns it as it has left.
+    pub(crate) fn pass(&mut self, from: Side, frame: Vec<u8>, tsc: Tsc) -> &[u8] {
+        self.forward(from, &[frame], tsc);
+        self.pool.last().expect("the buffer has returned").bytes()
+    }
 }
 
 /// The peers' ends of the SAs.
@@ -86,6 +101,13 @@ impl Peers {
     pub(crate) fn seal(&mut self, sa: u32, packet: &[u8]) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(packet);
         self.1[sa as usize].seal(&mut buf).expect("the range is large");
+        frame::ethernet_frame(OUTSIDE_MAC, OTHER_MAC, &self.0.outer(sa, buf.bytes()))
+    }
+
+    /// Returns an ESP frame whose payload is not encrypted, for a worker without a cipher.
+    pub(crate) fn wrap(&mut self, sa: u32, packet: &[u8]) -> Vec<u8> {
+        let mut buf = HeapBuf::from_frame(packet);
+        self.1[sa as usize].begin::<FlowKey, _>(&mut buf).map(drop).expect("the range is large");
         frame::ethernet_frame(OUTSIDE_MAC, OTHER_MAC, &self.0.outer(sa, buf.bytes()))
     }
 }

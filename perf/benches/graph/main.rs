@@ -4,7 +4,7 @@
 //! ```text
 //! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
 //!     [--scale | --bursts | --capture | --ciphers | --cold | --features | --handing | --networks]
-//!     [--gate] [--nat] [--paths] [--routes] [--sharing] [--vpp BUILD]
+//!     [--direct] [--gate] [--nat] [--paths] [--routes] [--sharing] [--vpp BUILD]
 //! ```
 //!
 //! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256
@@ -20,6 +20,7 @@ mod bursts;
 mod capture;
 mod ciphers;
 mod cold;
+mod direct;
 mod features;
 mod gate;
 mod gateway;
@@ -77,6 +78,8 @@ struct Options {
     /// Whether to compare frames that are in the CPU cache with frames that are not, instead of
     /// running the main benchmark cases.
     cold: bool,
+    /// Compares direct clients with peers instead of measuring the main table.
+    direct: bool,
     /// Measures the cost of each feature instead of the main table.
     features: bool,
     /// Measures the cost of waiting at the gate instead of the main table.
@@ -109,6 +112,7 @@ impl Options {
             bursts: false,
             ciphers: false,
             cold: false,
+            direct: false,
             features: false,
             gate: false,
             handing: false,
@@ -130,6 +134,7 @@ impl Options {
                 "--bursts" => options.bursts = true,
                 "--ciphers" => options.ciphers = true,
                 "--cold" => options.cold = true,
+                "--direct" => options.direct = true,
                 "--features" => options.features = true,
                 "--handing" => options.handing = true,
                 "--gate" => options.gate = true,
@@ -187,6 +192,9 @@ fn main() {
     }
     if options.cold {
         return cold::run(&options, tsc);
+    }
+    if options.direct {
+        return direct::run(&options, tsc);
     }
     if options.features {
         return features::run(&options, tsc);

@@ -24,9 +24,9 @@ use holdfast_packet::{Side, frame};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-const TUNNELS: u32 = 1_000;
-const FLOWS_PER_TUNNEL: u16 = 10;
-const FLOWS: usize = TUNNELS as usize * FLOWS_PER_TUNNEL as usize;
+pub(crate) const TUNNELS: u32 = 1_000;
+pub(crate) const FLOWS_PER_TUNNEL: u16 = 10;
+pub(crate) const FLOWS: usize = TUNNELS as usize * FLOWS_PER_TUNNEL as usize;
 /// The number of hosts beyond the inside router that routed flows go to.
 const SERVERS: u32 = 256;
 const CONNECTION: &str = "bench";
@@ -39,7 +39,7 @@ const FIRST_SERVER: Ipv4Addr = Ipv4Addr::new(172, 16, 0, 0);
 type End = (Ipv4Addr, u16);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Path {
+pub(crate) enum Path {
     /// Flows to a service, whose targets need only an Ethernet header.
     Plain,
     /// Flows to hosts beyond the inside router.
@@ -90,7 +90,7 @@ impl Path {
         host(if self == Self::Ecmp { sa & !1 } else { sa })
     }
 
-    fn selectors(self, sa: u32) -> Selectors {
+    pub(crate) fn selectors(self, sa: u32) -> Selectors {
         match self {
             Self::Ecmp => Selectors { local: anywhere(), remote: anywhere() },
             Self::ManyToOne => {
@@ -115,7 +115,7 @@ impl Path {
             .with_options([(CONNECTION, options)])
     }
 
-    fn tables(self, load: &Load) -> Tables {
+    pub(crate) fn tables(self, load: &Load) -> Tables {
         let servers = network(FIRST_SERVER, 16);
         let hidden = [ManyToOne { inside: servers[0].addresses, address: NAT_ADDRESS }];
         let local = LocalMaps::new(Vec::new(), if self == Self::ManyToOne { &hidden } else { &[] });
