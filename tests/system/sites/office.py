@@ -6,17 +6,22 @@ from harness.site import Machine, Site
 from lab import CONFIG, NEW
 
 FLOATING, RESOLVER = "10.0.1.100", "10.0.1.53"
+# A host in a second network of the office.
+ROUTED = "10.0.2.7"
 # The hosts that the laptop can reach only through its tunnel.
 SERVERS = "10.0.1.0/26"
 DOMAIN = "office.example.org"
 
 
-def add_router(site: Site) -> None:
-    networks: dict[str, str | None] = {"internet": router_of(LAPTOP), "lan": router_of(FLOATING)}
+def add_router(site: Site) -> Machine:
+    networks: dict[str, str | None] = {"internet": router_of(LAPTOP), "lan": router_of(FLOATING), "annex": router_of(ROUTED)}
     for name in networks:
         site.add_network(name)
     router = site.add_host("router", networks, "sysctl -q -w net.ipv4.ip_forward=1")
     router.run(f"ip rule add iif eth0 to {SERVERS} prohibit")
+    # The annex announces the usual MSS, so only path MTU discovery gets full-size packets there.
+    router.run("ip link set eth2 mtu 1280")
+    return router
 
 
 def wait_for_owner(members: list[Machine]) -> Machine:
@@ -29,7 +34,7 @@ def wait_for_owner(members: list[Machine]) -> Machine:
 
 
 def add_host(site: Site, name: str, address: str) -> Machine:
-    network = "internet" if address == LAPTOP else "lan"
+    network = {LAPTOP: "internet", ROUTED: "annex"}.get(address, "lan")
     machine = site.add_host(name, {network: address}, f"ip route add default via {router_of(address)}")
     machine.append("/etc/hosts", f"127.0.0.1 localhost\n{address} {name}.{DOMAIN} {name}\n{FLOATING} vpn.example.org")
     machine.append("/etc/resolv.conf", f"nameserver {RESOLVER}")

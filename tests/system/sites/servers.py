@@ -1,17 +1,19 @@
 """The site of docs/services.md with real servers. Start it with `./scripts/test servers`.
 
     laptop -- internet -- router --+-- vm1, vm2, vm3: a cluster from `holdfast init`
-                                   +-- web1, web2: nginx
+                            |      +-- web1, web2, www1, www2: nginx
+                         routed    +-- pc: an office host
                                    +-- db1, db2: PostgreSQL under Patroni
                                    +-- infra: DNS, and Patroni's etcd
 
-The operator works on a standby. No server knows about the gateway.
+The operator works on a standby. Only www1 and www2, which use direct return, know about the gateway.
 """
 
 import json
 import re
 import shutil
 from dataclasses import dataclass
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +26,7 @@ from harness.site import HARNESS, Machine, Site
 from office import (
     FLOATING,
     RESOLVER,
+    ROUTED,
     add_host,
     add_router,
     start_cluster,
@@ -33,8 +36,13 @@ from office import (
 
 PAGE = "services.md"
 WEB_SERVERS = {"web1": "10.0.1.20", "web2": "10.0.1.21"}
+RETURN_SERVERS = {"www1": "10.0.1.41", "www2": "10.0.1.42"}
 DATABASES = {"db1": "10.0.1.31", "db2": "10.0.1.32"}
 WEB, SHOP = "http://10.200.0.1/", "https://10.200.0.1/"
+INTRANET, WWW = "http://10.0.1.101/", "http://10.0.1.103/"
+PC, DIRECT_NAT, POOL = "10.0.1.50", "10.0.1.102", "10.213.0.0/24"
+# The length of the file that the clients download, which has about a megabyte.
+LARGE_LINES = 150_000
 PRIMARY, REPLICA = (f"host=10.200.0.2 port={it} user=postgres connect_timeout=3" for it in (5000, 5001))
 # With this many requests, each of two servers almost certainly gets one.
 REQUESTS = 24
@@ -51,6 +59,7 @@ http {
     ssl_certificate /root/cert.pem;
     ssl_certificate_key /root/key.pem;
     root /root/www;
+    location = /who { return 200 $remote_addr; }
   }
 }"""
 
@@ -61,6 +70,9 @@ class Office:
     members: list[Machine]
     servers: dict[str, Machine]
     client: Client
+    router: Machine
+    # The clients outside the tunnels, by their addresses.
+    direct: dict[str, Machine]
 
     def owner(self) -> Machine:
         return wait_for_owner(self.members)
@@ -80,9 +92,20 @@ class Office:
 
         eventually(check)
 
-    def expect_answers(self, url: str, servers: set[str]) -> None:
-        names = self.client.machine.run(f"for _ in $(seq {REQUESTS}); do curl -fsSk --max-time 10 {url}; done")
+    def expect_answers(self, url: str, servers: set[str], client: Machine | None = None) -> None:
+        names = (client or self.client.machine).run(f"for _ in $(seq {REQUESTS}); do curl -fsSk --max-time 10 {url}; done")
         expect(set(names.split()) == servers, f"{url} was answered by {names.split()}")
+
+    def expect_direct_service(self, url: str, servers: set[str], nat: str | None) -> None:
+        """Checks that the direct clients reach all servers, as `nat` or as themselves, also with a download."""
+        for address, client in self.direct.items():
+            self.expect_answers(url, servers, client)
+            seen = client.run(f"curl -fsS --max-time 10 {url}who")
+            expect(seen == (nat or address), f"the servers of {url} see {client.name} as {seen}")
+            client.run(f"curl -fsS --max-time 20 {url}large | cmp - <(seq {LARGE_LINES})")
+
+    def refused_as_too_large(self) -> int:
+        return int(self.router.run("nstat -asz IpFragFails").split()[2])
 
     def query(self, service: str, sql: str) -> list[str]:
         return self.client.machine.run(f"{postgres_programs()}/psql -Atc '{sql}' '{service}'").split()
@@ -142,6 +165,7 @@ def start_nginx(server: Machine) -> None:
     server.file("nginx.conf").write_text(NGINX_CONF)
     server.run(f"""
       mkdir -p www /var/lib/nginx; echo {server.name} >www/index.html; echo ok >www/health
+      seq {LARGE_LINES} >www/large
       openssl req -config /dev/null -x509 -newkey rsa:2048 -nodes -subj /CN={server.name} -keyout key.pem -out cert.pem
       nginx -e {server.disk}/nginx.log -c /root/nginx.conf </dev/null""")
 
@@ -177,13 +201,13 @@ def start_patroni(server: Machine, role: str) -> None:
 
 
 def build(site: Site, manual: Manual) -> Office:
-    add_router(site)
+    router = add_router(site)
     infra, url = add_host(site, "infra", RESOLVER), f"http://{RESOLVER}:2379"
     start_program(infra, "dns", "dnsmasq --no-daemon --no-resolv --conf-file=/dev/null --address=/#/")
     start_program(infra, "etcd", f"etcd --data-dir /var/lib/etcd --listen-client-urls {url} --advertise-client-urls {url}")
 
-    servers = {name: add_host(site, name, address) for name, address in (WEB_SERVERS | DATABASES).items()}
-    for name in WEB_SERVERS:
+    servers = {name: add_host(site, name, address) for name, address in (WEB_SERVERS | RETURN_SERVERS | DATABASES).items()}
+    for name in WEB_SERVERS | RETURN_SERVERS:
         start_nginx(servers[name])
     start_patroni(servers["db1"], "primary")
     start_patroni(servers["db2"], "replica")
@@ -194,7 +218,8 @@ def build(site: Site, manual: Manual) -> Office:
     shutil.copy(members[0].file("bob-ca.pem"), client.machine.file("/etc/swanctl/x509ca"))
     client.configure(members[0].file("bob.conf").read_text() + eap_secret("bob", PASSWORD))
     client.connect()
-    return Office(manual, members, servers, client)
+    direct = {PC: add_host(site, "pc", PC), ROUTED: add_host(site, "routed", ROUTED)}
+    return Office(manual, members, servers, client, router, direct)
 
 
 def web(office: Office) -> None:
@@ -273,6 +298,54 @@ def database(office: Office) -> None:
     office.client.expect_same_tunnel()
 
 
+def expect_direct_clients(office: Office, url: str, servers: set[str], nat: str | None) -> None:
+    """Checks a service before and after a switchover, which must move its addresses."""
+    refused = office.refused_as_too_large()
+    office.expect_direct_service(url, servers, nat)
+    expect(office.refused_as_too_large() > refused, "the download needed no path MTU discovery")
+    office.expect_answers(url, servers)
+    office.expect_ok()
+
+    office.owner().run("holdfast switchover")
+    office.expect_direct_service(url, servers, nat)
+    office.expect_answers(url, servers)
+    office.expect_ok()
+
+
+def direct_nat(office: Office) -> None:
+    """The office, a routed client and a VPN user fetch one address from unchanged servers."""
+    steps = office.manual.follow(PAGE, "Direct clients with NAT")
+    steps.run(office.standby(), "holdfast service add")
+    office.expect_listed(*(rf"intranet +{it} .* up " for it in WEB_SERVERS.values()))
+    for client in office.direct[PC], office.client.machine:
+        steps.run(client, "curl")
+
+    idle = office.direct[PC].start("exec 3<>/dev/tcp/10.0.1.101/80; echo connected; cat")
+    idle.wait_for("connected")
+    shown = steps.run(office.owner(), "holdfast flow list")
+    expect(re.search(rf"(?m)^(?=.*{PC}:\d+ ).*\bdirect\b", shown), f"the list lacks the office's flow:\n{shown}")
+    idle.finish()
+
+    seen = office.client.machine.run(f"curl -fsS --max-time 10 {INTRANET}who")
+    expect(seen == FLOATING, f"the servers see the VPN user as {seen}")
+    expect_direct_clients(office, INTRANET, {*WEB_SERVERS}, DIRECT_NAT)
+
+
+def direct_return(office: Office) -> None:
+    """The same clients fetch one address from servers that see the clients' own addresses."""
+    steps = office.manual.follow(PAGE, "Direct return")
+    for name in RETURN_SERVERS:
+        steps.run(office.servers[name], "sysctl")
+    steps.run(office.standby(), "holdfast target add")
+    office.expect_listed(*(rf"www +{it} .* up " for it in RETURN_SERVERS))
+    for client in office.direct[PC], office.client.machine:
+        steps.run(client, "curl")
+
+    seen = office.client.machine.run(f"curl -fsS --max-time 10 {WWW}who")
+    expect(ip_address(seen) in ip_network(POOL), f"the servers see the VPN user as {seen}")
+    expect_direct_clients(office, WWW, {*RETURN_SERVERS}, None)
+
+
 def maintenance(office: Office) -> None:
     """After a switchover, a drain waits for an idle connection and for nothing else."""
     connect = f"for _ in $(seq {REQUESTS}); do exec {{fd}}<>/dev/tcp/10.200.0.1/80; done"
@@ -291,5 +364,5 @@ def maintenance(office: Office) -> None:
     office.expect_ok()
 
 
-PARTS = [web, firewall, https, database, maintenance]
-NEEDS: dict[object, list[object]] = {firewall: [web], https: [web], maintenance: [web]}
+PARTS = [web, firewall, https, database, direct_nat, direct_return, maintenance]
+NEEDS: dict[object, list[object]] = {firewall: [web], https: [web], direct_nat: [web], maintenance: [web]}
