@@ -29,9 +29,8 @@ const ENTRIES_MAX: u64 = 10;
 /// The number of lines that the owner may log about delays on a busy machine.
 const LINES_MAX: u64 = 30;
 
-/// The time after the flood in which [`NEW_CONNECTIONS`] must have opened.
+/// The time after the flood in which its ports must be free again.
 const RECOVERY: Duration = Duration::from_secs(15);
-const NEW_CONNECTIONS: usize = 2_000;
 
 /// The sender of the flood, on the office host.
 struct Flood {
@@ -90,6 +89,12 @@ fn log_lengths(setup: &TestSetup, owner: u8) -> [u64; 2] {
     [entries, setup.log_of(owner).lines().count() as u64]
 }
 
+fn free_ports(setup: &TestSetup, owner: u8) -> u64 {
+    let list = setup.cluster.run_cli(owner, &["service", "list"]).expect("the services");
+    let service = super::find(&list["services"], "name", "nat").expect("the service");
+    service["direct_nat_ports_free"].as_u64().expect("the number of free ports")
+}
+
 /// Waits until every download has received what its server sends in a second.
 fn expect_progress(setup: &TestSetup, downloads: &[Download]) {
     let goals = Vec::from_iter(downloads.iter().map(|it| it.bytes() + LIMIT_BYTES_PER_S));
@@ -117,6 +122,7 @@ fn flood_of_forged_direct_clients_disturbs_no_owner_login_or_download() {
     expect_progress(setup, &downloads);
 
     let (before, sent) = (log_lengths(setup, owner), &AtomicU32::new(0));
+    let free = free_ports(setup, owner);
     let rate = thread::scope(|scope| {
         // A panic also drops the sender, so the flood always ends.
         let (running, ended) = mpsc::channel::<()>();
@@ -132,6 +138,10 @@ fn flood_of_forged_direct_clients_disturbs_no_owner_login_or_download() {
         assert!(after[0] <= before[0] + ENTRIES_MAX, "the replicated log has grown");
         assert!(after[1] <= before[1] + LINES_MAX, "the owner's log has grown");
 
+        // Forged handshakes get at most a quarter of the ports.
+        let left = free_ports(setup, owner);
+        assert!((free / 2..free - 1_000).contains(&left), "{left} of {free} ports are left");
+
         setup.swan(2).initiate().expect("a peer logs in during the flood");
         setup.expect_traffic_of(2);
         drop(running);
@@ -141,10 +151,11 @@ fn flood_of_forged_direct_clients_disturbs_no_owner_login_or_download() {
     println!("{} forged packets at {rate:.0} a second, of {RATE}", sent.load(Ordering::Relaxed));
     assert!(rate >= f64::from(RATE_MIN));
 
-    Connections::open(&lab.hosts.routed, WITH_NAT, routed_sources(NEW_CONNECTIONS));
+    setup.wait_for("the ports to be free again", |setup| free_ports(setup, owner) >= free);
     let recovery = end.elapsed();
-    println!("{NEW_CONNECTIONS} new connections were open {recovery:.1?} after the flood");
+    println!("the ports were free {recovery:.1?} after the flood");
     assert!(recovery <= RECOVERY);
+    Connections::open(&lab.hosts.routed, WITH_NAT, routed_sources(1_000));
 
     expect_progress(setup, &downloads);
     assert_eq!(lab.setup.owner(), (owner, epoch));
