@@ -628,6 +628,7 @@ fn service(id: u64, check: Check) -> ServiceConfig {
         check: Some(check.into()),
         affinity: holdfast_datapath::Affinity::default(),
         policy: ServicePolicy::default(),
+        direct: None,
     }
 }
 

@@ -32,7 +32,18 @@ impl MovingAddresses {
         let outside = outside
             .chain(addresses.shards.as_ref().and_then(|it| it.outside_v6.get(shard).copied()));
         let inside = addresses.ipv6.map(|own| (Side::Inside, own.inside));
-        let ipv6 = outside.map(|address| (Side::Outside, address)).chain(inside).collect();
+        let mut ipv6: Vec<_> =
+            outside.map(|address| (Side::Outside, address)).chain(inside).collect();
+
+        let direct = traffic.services.iter().flat_map(|it| it.direct_addresses());
+        for address in direct {
+            let IpAddr::V6(v6) = address else { continue };
+            if addresses.outside_ipv6.is_some_and(|it| it.prefix.contains(address)) {
+                ipv6.push((Side::Outside, v6));
+            } else if addresses.inside_prefix_v6.is_some_and(|it| it.contains(address)) {
+                ipv6.push((Side::Inside, v6));
+            }
+        }
         Self { virtual_router: addresses.virtual_router, ipv6 }
     }
 

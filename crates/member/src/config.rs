@@ -3,6 +3,7 @@
 mod bgp;
 mod check;
 mod connection;
+mod direct;
 mod nat;
 mod probes;
 mod service;
@@ -12,7 +13,7 @@ pub use check::{Check, CheckTiming, HealthCheck, HttpCheck};
 pub use connection::{BgpPeering, Connection, SourceNat};
 pub use nat::NatConfig;
 pub use probes::Probes;
-pub use service::{Backend, ServiceConfig, ServicePolicy};
+pub use service::{Backend, DirectConfig, ServiceConfig, ServicePolicy};
 
 use crate::sas::volume::VolumeLifetime;
 use crate::settings::prepare::Lookups;

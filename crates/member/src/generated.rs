@@ -470,6 +470,9 @@ pub struct SilentBackend {
     /// Whether the finding comes from the owner's probes.
     #[prost(bool, tag = "7")]
     pub is_probed: bool,
+    /// Whether the finding comes from the probes on the path of direct clients.
+    #[prost(bool, tag = "8")]
+    pub is_direct: bool,
 }
 /// A forwarded configuration request.
 #[derive(Eq)]
@@ -562,6 +565,15 @@ pub struct NatMappings {
     /// Whether the standby has missed mappings, and so is not ready to take over.
     #[prost(bool, tag = "7")]
     pub is_behind: bool,
+    /// The standby's NatAck.clock before which it has all changes of direct clients' mappings.
+    #[prost(uint64, optional, tag = "8")]
+    pub current_at: ::core::option::Option<u64>,
+    /// The NatAck.copy to which current_at applies.
+    #[prost(fixed64, tag = "9")]
+    pub current_copy: u64,
+    /// The unconfirmed mappings of direct clients at a switchover, 40 bytes each.
+    #[prost(bytes = "vec", tag = "10")]
+    pub handshakes: ::prost::alloc::vec::Vec<u8>,
 }
 /// The confirmation of one batch. The owner takes earlier unconfirmed batches as lost.
 #[derive(Copy)]
@@ -575,6 +587,9 @@ pub struct NatAck {
     /// The ID of the standby's copy of the mappings. A new ID makes the owner send all blocks.
     #[prost(fixed64, tag = "3")]
     pub copy: u64,
+    /// The standby's monotonic time in nanoseconds, if it has a NAT address for direct clients.
+    #[prost(uint64, optional, tag = "4")]
+    pub clock: ::core::option::Option<u64>,
 }
 /// A forwarded revocation or its refusal.
 #[derive(Eq)]

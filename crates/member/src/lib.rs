@@ -171,7 +171,7 @@ pub mod level_35 {
 
 pub use config::{
     Addresses, Backend, BgpConfig, BgpPeering, Check, CheckTiming, Connection, Delivery,
-    HealthCheck, HttpCheck, InsideNeighbor, MemberConfig, MovedBy, NatConfig, Probes,
+    DirectConfig, HealthCheck, HttpCheck, InsideNeighbor, MemberConfig, MovedBy, NatConfig, Probes,
     ServiceConfig, ServicePolicy, SharedConfig, SourceNat, SuccessionPolicy, Takeback,
     TargetConfig, Traffic,
 };

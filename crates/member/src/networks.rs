@@ -6,6 +6,7 @@ mod address_probes;
 pub(crate) mod announce;
 pub(crate) mod balancing;
 pub(crate) mod conflicts;
+mod direct;
 mod floating;
 pub(crate) mod frames;
 mod host_probes;
@@ -226,8 +227,9 @@ impl Networks {
 }
 
 impl Subscriber for Networks {
-    fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, _: &NewConfig<'_>) {
+    fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, new: &NewConfig<'_>) {
         self.follow_shards(&cx.config, now);
+        self.follow_direct_addresses(&cx.config, now, new.previous_services);
         self.address_probes.outdate();
         self.measurements.follow(cx);
         self.set_targets(now, cx.config.targets());

@@ -230,7 +230,9 @@ impl Member {
                 let is_ready = self.cx.is_active_owner(now) && self.ike_serves();
                 return self.operations.change_sas(&self.cx, now, id, request, is_ready);
             }
-            RequestKind::FlowList(request) => return operations.list_flows(cx, now, id, &request),
+            RequestKind::FlowList(request) => {
+                return operations.list_flows(cx, &self.tables, now, id, &request);
+            }
             RequestKind::Explain(request) => {
                 return operations.explain(cx, &self.tables, now, id, &request);
             }

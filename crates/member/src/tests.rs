@@ -2,6 +2,7 @@
 //! cluster are in `crates/sim/tests/cluster`.
 
 mod digests;
+mod direct;
 mod held_back;
 mod listing;
 mod loading;
@@ -54,7 +55,7 @@ fn member_with<const N: usize>(children: [ChildSaParameters; N]) -> Member {
     Member::new(config(), disk, [3; 32], Nanos::from_secs(1)).unwrap()
 }
 
-fn config() -> MemberConfig {
+pub(crate) fn config() -> MemberConfig {
     MemberConfig {
         succession: SuccessionPolicy::default(),
         id: MemberId(1),

@@ -50,7 +50,7 @@ impl Member {
             }
             WorkerEvent::Flows { request_id, flows, next } => {
                 if !is_scan_query(request_id) {
-                    operations.on_flows(cx, now, worker, request_id, &flows, next);
+                    operations.on_flows(cx, tables, now, (worker, request_id), &flows, next);
                 } else if targets.awaits_flows(worker, request_id) {
                     targets.on_scanned_flows(cx, tables, succession, now, &flows, next);
                 }

@@ -236,6 +236,24 @@ fn filter_takes_only_the_claimed_traffic_and_never_an_address_of_the_kernel() {
 }
 
 #[test]
+fn service_address_of_direct_clients_is_taken_without_its_neighbours_or_the_machines_ports() {
+    let mut site = Site::new();
+    let [spare, routed, other] =
+        [[192, 0, 2, 101], [203, 0, 113, 7], [192, 0, 2, 102]].map(Ipv4Addr::from);
+    let [spare_v6, client_v6, own_v6] = ["2001:db8::101", "2001:db8::20", "2001:db8::10"]
+        .map(|it| it.parse::<std::net::Ipv6Addr>().unwrap());
+    let claimed = [IpAddr::V4(spare), routed.into(), OWN.into(), spare_v6.into()];
+    site.keeper.apply(&Claims { networks: claimed.map(Network::from).into(), ..claims() }).unwrap();
+
+    let receivers = [spare, routed, other, OWN].map(|to| site.receiver_of(&syn(NEIGHBOUR, to, 80)));
+    assert_eq!(receivers, ["holdfast", "holdfast", "kernel", "kernel"]);
+
+    // The workers drop other protocols, which the kernel might otherwise route.
+    let v6 = |to| frame::udp_packet_v6(client_v6, 9, to, 80, b"data");
+    assert_eq!([spare_v6, own_v6].map(|to| site.receiver_of(&v6(to))), ["holdfast", "kernel"]);
+}
+
+#[test]
 fn address_from_a_guest_agent_belongs_to_the_kernel_unless_it_floats() {
     let mut site = Site::new();
     sh(

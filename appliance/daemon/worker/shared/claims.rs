@@ -91,12 +91,16 @@ impl Facts {
         }
         let HostTable { machines, networks, nat_addresses, is_in_cloud, .. } = &self.host;
         let addresses = nat_addresses.iter().copied().map(IpAddr::V4).chain(self.insides.clone());
-        let floating = addresses.clone().chain(self.commons.clone()).filter(IpAddr::is_ipv4);
+        // Direct clients arrive on either side. The kernel must not route their packets.
+        let direct = self.host.direct_addresses.iter().copied();
+        claims.networks = direct.clone().map(Network::from).collect();
+        let floating = addresses.clone().chain(self.commons.clone()).chain(direct.clone());
+        let floating = floating.filter(IpAddr::is_ipv4);
         claims.moved = floating.clone().filter(|_| *is_in_cloud).collect();
         claims.probe_port = self.host.probe_port;
         let Some(own) = self.own.filter(|_| sides.contains(&Side::Inside)) else { return claims };
         let prefixes = |(_, range): &(usize, AddressRange)| range.prefixes();
-        claims.networks = networks.remote.iter().flat_map(prefixes).collect();
+        claims.networks.extend(networks.remote.iter().flat_map(prefixes));
         claims.networks.extend(addresses.map(Network::from));
         claims.host_ports.clone_from(&self.host.host_ports);
         claims.cluster_ports.clone_from(&self.host.cluster_ports);
@@ -140,6 +144,7 @@ impl Facts {
                 .copied()
                 .chain(floating)
                 .chain(self.commons.iter().chain(&self.insides).copied().filter(IpAddr::is_ipv6))
+                .chain(direct.filter(IpAddr::is_ipv6))
                 .collect(),
             is_owner,
             owner,
@@ -386,6 +391,24 @@ mod tests {
             [(own, true), (own, false), (floating, true)].map(is_taken),
             [true, false, false]
         );
+    }
+
+    #[test]
+    fn addresses_for_direct_clients_are_claimed_on_both_sides_and_kept_out_of_tunnels() {
+        let direct: Vec<IpAddr> =
+            ["10.0.0.101", "203.0.113.7", "fd00::101"].map(|it| it.parse().unwrap()).into();
+        let host = HostTable { direct_addresses: direct.clone(), ..HostTable::default() };
+        let mut facts = Facts { own: Some([10, 0, 0, 7].into()), host, ..Facts::default() };
+
+        let networks: Vec<_> = direct.iter().copied().map(Network::from).collect();
+        for side in Side::ALL {
+            let claims = facts.claims(&[side], false);
+            assert_eq!((&claims.networks, claims.moved.len()), (&networks, 0));
+        }
+        assert_eq!(facts.claims(&Side::ALL, true).peers.excluded, direct);
+
+        facts.host.is_in_cloud = true;
+        assert_eq!(facts.claims(&Side::ALL, true).moved, direct[..2]);
     }
 
     #[test]

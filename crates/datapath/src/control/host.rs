@@ -27,6 +27,8 @@ pub struct HostTable {
     pub learned: LearnedAddresses,
     /// The configured NAT addresses.
     pub nat_addresses: Vec<Ipv4Addr>,
+    /// The service addresses and the NAT addresses of direct clients.
+    pub direct_addresses: Vec<IpAddr>,
     /// Whether a cloud, and not ARP, moves the floating addresses.
     pub is_in_cloud: bool,
     /// The TCP port that a load balancer probes, if a load balancer moves them.

@@ -2,9 +2,9 @@
 
 use super::HealthCheck;
 use holdfast_cluster::TargetId;
-use holdfast_datapath::Affinity;
+use holdfast_datapath::{Affinity, Prefix};
 use holdfast_ipsec::ServiceId;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// A named service, whose flows are balanced over its own targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,18 @@ pub struct ServiceConfig {
     pub affinity: Affinity,
     /// The service's reaction to failed targets.
     pub policy: ServicePolicy,
+    /// The clients outside tunnels that the service admits; `None` if only peers reach it.
+    pub direct: Option<DirectConfig>,
+}
+
+/// A service's admission of direct clients, which reach it without a tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirectConfig {
+    /// The prefixes from which clients are admitted. There is at least one.
+    pub from: Vec<Prefix>,
+    /// The address from which targets with NAT delivery see these clients. It is never one of the
+    /// peers' NAT addresses.
+    pub nat: Option<Ipv4Addr>,
 }
 
 /// A service's reaction to failed targets.

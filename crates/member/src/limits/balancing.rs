@@ -110,7 +110,7 @@ pub const FLOW_STEP_MS: u64 = 1;
 /// The number of open flows without NAT delivery for which a switchover always has room.
 pub const SWITCHOVER_FLOWS_MAX: usize = 262_144;
 
-/// The maximum number of flows that a new owner gets after a switchover.
+/// The maximum number of peers' flows that a new owner gets after a switchover.
 pub const TRANSFERRED_FLOWS_MAX: usize = SWITCHOVER_FLOWS_MAX + PLACEMENTS_MAX;
 
 /// The delay before a new owner asks for the open flows, in which it sends the frames that it held.
@@ -176,3 +176,15 @@ pub const LOAD_MARGIN_PERCENT: u32 = 10;
 /// The time after which the secret that authenticates GUE packets is proposed again, in case the
 /// log entry was lost.
 pub const MARK_SECRET_RETRY_MS: u64 = 1_000;
+
+/// The maximum number of service addresses that admit direct clients. A takeover announces them all
+/// at once.
+pub const DIRECT_ADDRESSES_MAX: usize = 32;
+
+/// The maximum number of direct clients' flows among the [`PLACEMENTS_MAX`]. Peers' flows take their
+/// room if needed.
+pub const DIRECT_PLACEMENTS_MAX: usize = PLACEMENTS_MAX / 2;
+
+/// The maximum number of direct clients' flows that a new owner gets after a switchover, besides the
+/// peers' flows.
+pub const DIRECT_TRANSFERRED_MAX: usize = 65_536 + DIRECT_PLACEMENTS_MAX;

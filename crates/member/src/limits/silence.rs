@@ -96,3 +96,7 @@ pub const TARGET_MTU_TEST_MS: u64 = 600_000;
 
 /// The time after which an MTU that no measurement has confirmed is forgotten.
 pub const TARGET_MTU_MEMORY_MS: u64 = 3_600_000;
+
+/// The maximum number of paths of direct clients that are probed. A backend has one for each address
+/// of its service.
+pub const DIRECT_PATHS_MAX: usize = 1_024;

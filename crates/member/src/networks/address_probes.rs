@@ -17,9 +17,9 @@
 
 mod suspects;
 
-use super::Networks;
 use super::frames::Punted;
 use super::network::broadcast_frame;
+use super::{Networks, direct};
 use crate::config::Traffic;
 use crate::context::Context;
 use crate::event::MemberEvent;
@@ -248,7 +248,9 @@ impl AddressProbes {
             true => (Finding::Unused, now.plus_ms(limits::ADDRESS_RETRY_MS)),
             false => (Finding::Unknown, now),
         };
-        for address in succession.floating_addresses(cx) {
+        let mut addresses = succession.floating_addresses(cx);
+        addresses.retain(|it| self.has_seen_service || direct::may_block_start(&cx.config, *it));
+        for address in addresses {
             let new = traffic.link_of(address).map(|side| Probe::new(side, finding, due));
             if let Some(probe) = before.remove(&address).or(new) {
                 self.configured.entry(address).or_insert(probe);
@@ -262,7 +264,7 @@ impl AddressProbes {
         let used = self.proposed.iter().find_map(|(address, it)| Some((address, it.user()?)));
         if let Some((address, mac)) = used {
             return Some(format!(
-                "{address} is in use by the host with MAC address {mac}; choose an unused address, or set `addresses.conflict_probes = false` if that host is only an ARP proxy"
+                "{address} is in use by the host with MAC address {mac}; choose an unused address, or set `addresses.conflict_probes = false` if that host is only an ARP proxy; a target that holds a service address needs arp_ignore=1"
             ));
         }
         self.proposed.values().all(|it| it.finding == Finding::Unused).then(String::new)
@@ -271,7 +273,7 @@ impl AddressProbes {
 
 impl Traffic {
     /// Returns the network on which a neighbour could have `address`, unless the address is routed.
-    fn link_of(&self, address: IpAddr) -> Option<Side> {
+    pub(crate) fn link_of(&self, address: IpAddr) -> Option<Side> {
         let all = &self.addresses;
         let further = all.further_commons.iter().map(|it| it.prefix);
         let mut outside =
@@ -345,6 +347,7 @@ fn proposed_probes(
     let mut known = succession.floating_addresses(cx);
     known.extend(written_addresses(settings.active(), traffic).into_keys());
     let mut new = written_addresses(&proposed, traffic);
+    new.extend(direct::proposed_addresses(settings.active(), &proposed, traffic));
     // The addresses that a cloud has moved so far were never probed.
     new.retain(|it, _| cx.is_in_cloud() || !known.contains(it));
     new.retain(|it, _| !matches!(it, IpAddr::V4(it) if succession.machine_with(cx, *it).is_some()));
@@ -493,7 +496,7 @@ impl Networks {
         let configured =
             probes.configured.iter().filter(|(_, it)| is_in_effect || blocks_owner(it));
         let problems = configured.filter_map(|(address, it)| match (it.finding, cx.is_owner()) {
-            (Finding::UsedBy(mac), true) => Some(Problem::floating_address_conflict(address, mac)),
+            (Finding::UsedBy(mac), true) => Some(self.floating_conflict(&cx.config, *address, mac)),
             (Finding::UsedBy(mac), false) => Some(Problem::address_in_use(address, mac)),
             (Finding::Unknown, false) => Some(Problem::address_probing(address)),
             (Finding::Unknown | Finding::Unused, _) => None,

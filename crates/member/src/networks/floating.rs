@@ -31,7 +31,8 @@ impl Traffic {
     /// Returns the addresses on the network `side` that move with the owner.
     pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let is_repeated = move |it: &IpAddr| side == Side::Inside && *it == self.addresses.common;
-        self.addresses.floating(side).filter(move |it| !self.own.has(side, *it) && !is_repeated(it))
+        let all = self.addresses.floating(side).chain(self.floating_for_direct_clients(side));
+        all.filter(move |it| !self.own.has(side, *it) && !is_repeated(it))
     }
 
     /// Returns this member's own address if peers can connect to it besides the common address.

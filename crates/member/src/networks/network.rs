@@ -432,7 +432,8 @@ impl Networks {
         let Some(traffic) = &cx.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
             let host = traffic.port_macs.on(side);
-            let moving = traffic.addresses.floating(side);
+            let moving =
+                traffic.addresses.floating(side).chain(traffic.floating_for_direct_clients(side));
             let v6 =
                 moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
             let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
@@ -519,7 +520,10 @@ fn announce_addresses(cx: &mut Context) {
         let [voice, voice_v6] = traffic.floating_macs(side);
         let frames = traffic.floating(side).flat_map(move |own| match own {
             IpAddr::V4(own) => announce::frames(voice, own).to_vec(),
-            IpAddr::V6(own) => vec![announce::frame_v6(voice_v6, own, side == Side::Inside)],
+            IpAddr::V6(own) => {
+                let is_router = traffic.addresses.v6.is_some_and(|it| it.inside == own);
+                vec![announce::frame_v6(voice_v6, own, side == Side::Inside && is_router)]
+            }
         });
         frames.map(move |frame| (side, frame))
     });

@@ -2,6 +2,7 @@
 
 mod access_review;
 mod connections;
+mod direct;
 mod host;
 mod lingering;
 mod on_link;
@@ -30,6 +31,7 @@ use crate::scheduler::{Budget, Walk};
 use crate::succession::Succession;
 use crate::targets::Targets;
 use crate::targets::retention::Retention;
+use direct::DirectTables;
 use holdfast_cluster::{ChildRecord, IkeSpi, Mutation, State, TargetId, level, mutated};
 use holdfast_datapath::{
     Identities as PeerIdentities, IkeSpis, InsideRoutes, Placement, SaRef, SlotMap, Tables,
@@ -81,6 +83,7 @@ pub(crate) struct TablesKeeper {
     access: Access,
     /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
+    direct: DirectTables,
     /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
     /// source address check asks which SAs lead to one peer.
     wide: BTreeSet<Spi>,
@@ -158,6 +161,7 @@ impl TablesKeeper {
             identities: Identities::new(config.flow_seed),
             access: Access::new(Arc::clone(&configured.rules)),
             configured,
+            direct: DirectTables::of(config),
             unreviewed: VecDeque::new(),
             unlisted: Default::default(),
             reordering: None,
@@ -193,6 +197,7 @@ impl TablesKeeper {
         }
         self.nat.follow(config, state, &self.slots, budget);
         self.balancer.follow(config);
+        self.direct = DirectTables::of(config);
         self.dirty = true;
     }
 
@@ -581,6 +586,7 @@ impl TablesKeeper {
         let mut leased = self.proxied.addresses();
         let nat = addresses.nat.addresses.iter().map(|it| (*it).into());
         nat.filter(|it| !own.has(Side::Inside, *it)).for_each(|it| leased.set(it, true));
+        let direct = self.direct.publish(&mut leased);
         Some(Arc::new(Tables {
             generation: self.generation,
             common: addresses.common,
@@ -640,6 +646,7 @@ impl TablesKeeper {
             ),
             ike_spis: self.ike_spis.clone(),
             nat: self.nat.publish(),
+            direct,
             shards: networks.shards.table(config),
         }))
     }

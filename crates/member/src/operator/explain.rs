@@ -1,5 +1,6 @@
 //! Implements `holdfast explain`: asks a worker how it handles a flow, and adds names and context.
 
+mod direct;
 mod journey;
 mod nat;
 mod orientation;
@@ -134,6 +135,8 @@ struct Findings {
     passed_over: Option<TargetReply>,
     /// The finding that `target` answers no TCP handshakes in the flow's service.
     silence: Option<Problem>,
+    /// Whether no connection has the flow's source among its remote addresses.
+    is_outside_tunnels: bool,
 }
 
 /// A pending query to the workers that have the flow's SAs. If several pairs protect the same
@@ -208,7 +211,14 @@ impl Operations {
         let (layout, mut seen) = (cx.config.worker_layout(), BTreeSet::new());
         let workers =
             pairs.iter().flat_map(|spi| spi.workers(layout)).filter(|it| seen.insert(*it));
-        let workers = if pairs.is_empty() { vec![0] } else { workers.collect() };
+        let workers = if !pairs.is_empty() {
+            workers.collect()
+        } else if tables.is_direct(&cx.config, &flow) {
+            // The NIC chooses the worker of a direct client's flow.
+            (0..cx.config.workers()).collect()
+        } else {
+            vec![0]
+        };
         for worker in &workers {
             cx.out.command(*worker, WorkerCommand::explain(operator, flow));
         }
@@ -305,7 +315,12 @@ impl Member {
                 child_sa(&self.cx, &self.sas, self.cx.replica.state().child(spi)?, &readiness);
             Some((child, self.route_step(destination, Some(spi))))
         });
+        let is_outside_tunnels = named.is_some() && explanation.sa.is_none() && {
+            let mut remote = config.connections().iter().flat_map(|it| it.remote_ranges());
+            !remote.any(|(range, _)| range.contains(source))
+        };
         let findings = Findings {
+            is_outside_tunnels,
             kernel: config.traffic.as_ref().and_then(|it| it.own.host_address()),
             route: self.route_step(source, spi),
             onward,

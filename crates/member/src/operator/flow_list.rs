@@ -1,16 +1,21 @@
 //! Implements `holdfast flow list`. The workers are asked in turn, each for a small part of its
-//! table, because packets wait in the meantime.
+//! table, because packets wait in the meantime. The direct clients' connections with NAT are in no
+//! worker's table, so their mappings follow as if they were the table of one more worker.
 
 use crate::config::MemberConfig;
 use crate::context::Context;
 use crate::limits;
+use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::operator::sa_list::{limit, protocol};
 use holdfast_api::{Failure, Flow, FlowList, FlowListRequest, ResponseKind};
 use holdfast_cluster::TargetId;
-use holdfast_datapath::{FlowInfo, WorkerCommand};
+use holdfast_datapath::{DeliveredFlow, FlowInfo, NAT_BLOCK_PORTS, NatBlock, WorkerCommand};
 use holdfast_packet::Nanos;
 use std::net::SocketAddr;
+
+/// The number of blocks into which the ports of a NAT address are divided.
+const BLOCKS_PER_ADDRESS: u32 = (1 << u16::BITS) / NAT_BLOCK_PORTS as u32;
 
 /// A cursor into the flow list. Each flow has a fixed position in its worker's table, so a flow
 /// that exists throughout is listed exactly once, whatever changes between pages.
@@ -66,9 +71,49 @@ pub(super) struct FlowPage {
 }
 
 impl FlowPage {
+    /// Adds flows up to the limit of the listing, and counts the others.
+    fn add(&mut self, config: &MemberConfig, worker: u32, flows: &[FlowInfo]) {
+        let room = self.rest.limit.saturating_sub(self.reply.flows.len());
+        self.reply.flows.extend(flows.iter().take(room).map(|it| flow(config, worker, it)));
+        self.beyond = self.beyond.saturating_add(flows.len().saturating_sub(room));
+    }
+
+    fn is_full(&self) -> bool {
+        (limits::FLOW_LIST_MAX..self.rest.limit).contains(&self.reply.flows.len())
+    }
+
+    /// Adds the direct clients' mappings from the cursor on. One page reads at most as many ports as
+    /// one address has.
+    fn add_mappings(&mut self, config: &MemberConfig, tables: &TablesKeeper, now: Nanos) {
+        let (nat, first) = (tables.nat.table(), self.rest.place);
+        let addresses: Vec<_> = nat.direct_addresses().collect();
+        let block_at = |place: u32| {
+            let address = *addresses.get((place / BLOCKS_PER_ADDRESS) as usize)?;
+            let first_port = (place % BLOCKS_PER_ADDRESS) as u16 * NAT_BLOCK_PORTS;
+            Some(NatBlock { address, first_port })
+        };
+
+        while let Some(block) = block_at(self.rest.place) {
+            if self.is_full() || self.rest.place - first >= BLOCKS_PER_ADDRESS {
+                return;
+            }
+
+            let mapped = nat.delivered(block, now, Nanos::ZERO);
+            if self.reply.flows.len() < self.rest.limit {
+                let flows = mapped.filter_map(|it| mapped_flow(config, tables, &it));
+                self.add(config, 0, &flows.collect::<Vec<_>>());
+            } else {
+                self.beyond = self.beyond.saturating_add(mapped.count());
+            }
+            self.rest.place += 1;
+        }
+        self.rest.advance(None);
+    }
+
     fn finish(self, cx: &mut Context) {
         let Self { operator, mut rest, mut reply, beyond, .. } = self;
-        let is_last = rest.worker >= cx.config.workers();
+        let has_mappings = cx.config.services().iter().any(|it| it.direct_nat().is_some());
+        let is_last = rest.worker >= cx.config.workers().saturating_add(has_mappings.into());
         rest.limit = rest.limit.saturating_sub(reply.flows.len());
         rest.listed = rest.listed.saturating_add(reply.flows.len());
         reply.truncated = beyond > 0 || !is_last || !reply.silent_workers.is_empty();
@@ -82,6 +127,7 @@ impl Operations {
     pub(super) fn list_flows(
         &mut self,
         cx: &mut Context,
+        tables: &TablesKeeper,
         now: Nanos,
         operator: u64,
         request: &FlowListRequest,
@@ -92,17 +138,25 @@ impl Operations {
             return Err(Failure::temporary(message));
         }
         let (rest, reply) = (request.into(), FlowList::default());
-        self.continue_listing(cx, now, FlowPage { operator, rest, reply, beyond: 0, until: now });
+        let page = FlowPage { operator, rest, reply, beyond: 0, until: now };
+        self.continue_listing(cx, tables, now, page);
         Ok(())
     }
 
     /// Asks the next worker for its flows, or answers the operator when the page is full or no
     /// worker is left.
-    fn continue_listing(&mut self, cx: &mut Context, now: Nanos, mut page: FlowPage) {
-        let FlowQuery { worker, place, limit, .. } = page.rest;
-        let listed = page.reply.flows.len();
-        let is_full = listed >= limits::FLOW_LIST_MAX && listed < limit;
-        if is_full || worker >= cx.config.workers() {
+    fn continue_listing(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+        mut page: FlowPage,
+    ) {
+        let FlowQuery { worker, place, .. } = page.rest;
+        if worker == cx.config.workers() {
+            page.add_mappings(&cx.config, tables, now);
+        }
+        if page.is_full() || worker >= cx.config.workers() {
             return page.finish(cx);
         }
         page.until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
@@ -115,9 +169,9 @@ impl Operations {
     pub(crate) fn on_flows(
         &mut self,
         cx: &mut Context,
+        tables: &TablesKeeper,
         now: Nanos,
-        worker: u32,
-        question: u64,
+        (worker, question): (u32, u64),
         flows: &[FlowInfo],
         next: Option<u32>,
     ) {
@@ -125,11 +179,9 @@ impl Operations {
         // The request may have timed out.
         let Some(at) = self.flow_pages.iter().position(asked) else { return };
         let mut page = self.flow_pages.swap_remove(at);
-        let room = page.rest.limit.saturating_sub(page.reply.flows.len());
-        page.reply.flows.extend(flows.iter().take(room).map(|it| flow(&cx.config, worker, it)));
-        page.beyond = page.beyond.saturating_add(flows.len().saturating_sub(room));
+        page.add(&cx.config, worker, flows);
         page.rest.advance(next);
-        self.continue_listing(cx, now, page);
+        self.continue_listing(cx, tables, now, page);
     }
 
     /// Gives up on workers that did not list their flows in time. The next page starts with the
@@ -141,6 +193,27 @@ impl Operations {
             page.finish(cx);
         }
     }
+}
+
+/// Describes the connection of a direct client's mapping like an entry of a flow table.
+fn mapped_flow(
+    config: &MemberConfig,
+    tables: &TablesKeeper,
+    mapped: &DeliveredFlow,
+) -> Option<FlowInfo> {
+    let target = config.targets().iter().find(|it| it.address == mapped.target)?;
+    let backend = tables.balancer.services().backend_on(&mapped.flow, target.id.0, false)?;
+
+    Some(FlowInfo {
+        key: mapped.flow,
+        target: backend,
+        idle_ms: mapped.idle_ms,
+        is_brief: false,
+        is_open: true,
+        timeout_ms: 0,
+        is_inherited: false,
+        is_direct: true,
+    })
 }
 
 fn flow(config: &MemberConfig, worker: u32, info: &FlowInfo) -> Flow {
@@ -158,6 +231,7 @@ fn flow(config: &MemberConfig, worker: u32, info: &FlowInfo) -> Flow {
         service: service.unwrap_or_default().to_owned(),
         idle_ms: info.idle_ms,
         worker,
+        direct: info.is_direct,
         way: if is_local { "local" } else { "distributed" }.to_owned(),
     }
 }

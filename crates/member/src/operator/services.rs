@@ -40,6 +40,8 @@ struct BackendState<'a> {
     gets_new_flows: bool,
     flows: u64,
     open_flows: OpenFlows,
+    /// The number of the open flows that belong to direct clients.
+    direct_flows: u64,
     check_delay_ms: u64,
 }
 
@@ -95,6 +97,7 @@ impl BackendState<'_> {
             state: self.state().to_owned(),
             open_flows: self.open_flows.count,
             open_flows_complete: self.open_flows.is_complete,
+            direct_open_flows: self.direct_flows,
             check_delay_ms: self.check_delay_ms,
             healthy: self.is_healthy(),
             passes_check: self.passes_check,
@@ -164,7 +167,12 @@ impl Member {
                 break;
             }
             rows += service.backends.len() + service.addresses.len() + service.ports.len();
-            list.services.push(describe(service, &self.backend_states(now, service, &hosts)));
+            let nat = service.direct_nat().and_then(|it| self.tables.nat.table().direct(it));
+            let usage = nat.map(|it| it.usage());
+            list.services.push(BalancedService {
+                direct_nat_ports_free: usage.map(|it| it.ports.saturating_sub(it.used)),
+                ..describe(service, &self.backend_states(now, service, &hosts))
+            });
         }
         list
     }
@@ -364,6 +372,7 @@ impl Member {
             gets_new_flows: host.up && !host.draining && host.weight > 0 && host.open,
             flows: host.connections.saturating_sub(named_flows),
             open_flows: OpenFlows { count: 0, is_complete: false },
+            direct_flows: 0,
             check_delay_ms: host.check_delay_ms,
         }
     }
@@ -387,6 +396,7 @@ impl Member {
             Some(BackendState {
                 id: backend.id,
                 open_flows: self.targets.open_flows_of(&self.cx, now, backend),
+                direct_flows: self.targets.direct_flows_of(backend),
                 check_delay_ms: check_delay_ms.max(host.check_delay_ms),
                 host,
                 weight: backend.weight,
@@ -409,8 +419,11 @@ fn describe(service: &ServiceConfig, states: &[BackendState<'_>]) -> BalancedSer
     let ports = |(first, last): &(u16, u16)| {
         if first == last { first.to_string() } else { format!("{first}-{last}") }
     };
+    let prefixes = service.direct.iter().flat_map(|it| &it.from);
     BalancedService {
         name: service.name.clone(),
+        direct_from: prefixes.map(|it| format!("{}/{}", it.address, it.length)).collect(),
+        direct_nat: service.direct_nat().map(|it| it.to_string()),
         addresses: service.addresses.iter().map(ToString::to_string).collect(),
         protocols: service.protocols.iter().copied().map(protocol).collect(),
         ports: service.ports.iter().map(ports).collect(),

@@ -270,6 +270,7 @@ pub(super) fn reserved(traffic: &Traffic) -> Addresses {
     let networks =
         networks.filter_map(|it| IpNet::new(it.address, it.length).ok()).map(AddressRange::from);
     let named = traffic.services.iter().flat_map(|it| it.addresses.iter().copied());
+    let named = named.chain(traffic.direct_nat_addresses().into_iter().map(Into::into));
     let hosts = named.chain(own.services()).chain(own.commons()).chain(own.floating(Side::Inside));
     hosts.map(AddressRange::only).chain(networks).collect()
 }

@@ -17,6 +17,8 @@
 //! takes over before it has the newest list uses the previous list. The owner does not track which
 //! standby has which list; standbys ask for what they lack.
 //!
+//! The flows of direct clients get a limited share of the list, and only the room that peers leave.
+//!
 //! For named services, the list has the weight of each backend and a digest of the services. A
 //! standby accepts the list only while its own services have that digest, and keeps these services
 //! with the list.
@@ -97,7 +99,7 @@ impl Unseen {
         Self { backend: info.target, seen, until: now.plus_ms(info.timeout_ms) }
     }
 
-    fn info(self, key: Flow, now: Nanos) -> FlowInfo {
+    fn info(self, key: Flow, now: Nanos, is_direct: bool) -> FlowInfo {
         FlowInfo {
             key,
             target: self.backend,
@@ -106,6 +108,7 @@ impl Unseen {
             is_open: true,
             timeout_ms: self.until.ms_since(now),
             is_inherited: true,
+            is_direct,
         }
     }
 }
@@ -146,7 +149,9 @@ pub(crate) struct Placements {
     /// The flows whose target assignments were inherited from an earlier owner, and that no scan has
     /// found in a worker's flow table yet. They count as open until they would have timed out.
     unseen: BTreeMap<Flow, Unseen>,
-    /// Whether the list may have a flow that hashing would send to another target.
+    /// The number of direct clients' flows in `unseen` at the last scan.
+    unseen_direct: usize,
+    /// Whether the list may have a peer's flow that hashing would send to another target.
     deviates: bool,
     outgoing: Option<Outgoing>,
     incoming: Option<Incoming>,
@@ -179,6 +184,7 @@ impl Default for Placements {
             first_scan: Nanos::ZERO,
             is_urgent: false,
             unseen: BTreeMap::new(),
+            unseen_direct: 0,
             deviates: false,
             outgoing: None,
             incoming: None,
@@ -324,9 +330,13 @@ impl Targets {
         placements.is_urgent = false;
     }
 
-    /// Notes whether the cluster has SAs, without which no flow can be open.
+    /// Notes whether the cluster has SAs or serves direct clients. Otherwise no flow can be open.
     pub(crate) fn observe_sas(&mut self, cx: &Context, now: Nanos) {
-        self.placements.counts.observe(cx.replica.state(), now);
+        let state = cx.replica.state();
+        let admits_clients = || cx.config.services().iter().any(|it| it.direct.is_some());
+        if state.children().len() > 0 || state.owner().is_some() && admits_clients() {
+            self.placements.counts.note_possible_flows(now);
+        }
     }
 
     /// Returns whether the flow table scan in progress waits for this worker's answer to this
@@ -384,6 +394,7 @@ impl Targets {
         let fully_listed = placements.count(cx, now, &findings);
         placements.probes.start(now, findings.probes);
         placements.deviates = findings.deviates;
+        placements.unseen_direct = findings.unseen_direct;
 
         let placement = Placement::new(Arc::clone(&placements.table), findings.exceptions);
         let placement = Arc::new(placement.with_services(placements.services.clone()));

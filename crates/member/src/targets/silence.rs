@@ -7,6 +7,7 @@
 //! ```
 
 mod avoidance;
+mod direct;
 mod evidence;
 mod findings;
 mod judge;
@@ -28,6 +29,7 @@ use crate::networks::balancing::Balancer;
 use crate::networks::tables::TablesKeeper;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
+use direct::DirectProber;
 use findings::{Findings, Ignored};
 use holdfast_api::Problem;
 use holdfast_cluster::{MemberId, Mutation, TargetId, mutated};
@@ -55,6 +57,7 @@ pub(super) struct Silence {
 struct Sampling {
     judge: Judge,
     prober: Prober,
+    direct: DirectProber,
     next_review: Nanos,
     /// The workers whose samples are outstanding, each with the time of the request.
     asked: BTreeMap<u32, Nanos>,
@@ -66,7 +69,9 @@ impl Silence {
         let next_review = now.plus_ms(limits::TARGETS_TRUSTED_MS + limits::HANDSHAKE_SAMPLE_MS);
         let judge = Judge::inherit(now, &self.findings.silent);
         let prober = Prober::inherit(now, &self.findings);
-        self.sampling = Some(Sampling { judge, prober, next_review, asked: BTreeMap::new() });
+        let direct = DirectProber::inherit(&self.findings);
+        self.sampling =
+            Some(Sampling { judge, prober, direct, next_review, asked: BTreeMap::new() });
     }
 
     pub(super) fn end_ownership(&mut self) {
@@ -75,7 +80,7 @@ impl Silence {
 
     /// Puts the judge's findings into effect, logs their changes and reports them to the standbys.
     fn publish(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
-        let Some(Sampling { judge, prober, .. }) = &mut self.sampling else { return };
+        let Some(Sampling { judge, prober, direct, .. }) = &mut self.sampling else { return };
         let ignored = judge.ignored().iter().take(limits::SERVICE_PROBLEMS_SHOWN);
         let ignored = ignored.map(|(&(backend, destination), clients)| Ignored {
             backend,
@@ -83,7 +88,7 @@ impl Silence {
             peers: name_peers(cx, tables, clients, destination),
         });
         // The judge's verdict on a backend replaces that of the probes, because it moves flows.
-        let silent = prober.failures().chain(judge.silent()).collect();
+        let silent = direct.failures().chain(prober.failures()).chain(judge.silent()).collect();
         let mtus = prober.mtus(now, |target| tables.balancer.is_target(target));
         let findings = Findings { silent, ignored: ignored.collect(), mtus };
 
@@ -143,6 +148,7 @@ impl Member {
         sampling.next_review = now.plus_ms(limits::HANDSHAKE_SAMPLE_MS);
 
         self.probe_targets(now);
+        self.probe_direct_paths(now);
         self.targets.silence.publish(&mut self.cx, &mut self.tables, now);
         for worker in 0..self.cx.config.workers() {
             self.targets.request_handshakes(&mut self.cx, now, worker);

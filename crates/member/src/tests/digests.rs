@@ -40,6 +40,7 @@ fn config_hashes_compared_between_nodes_change_when_a_service_is_added_or_change
             check: None,
             affinity: Affinity::Connection,
             policy: Default::default(),
+            direct: None,
         }));
         ConfigComparison::new(&config).digests()
     });

@@ -6,15 +6,16 @@ use crate::succession::config_digests::PeerDigests;
 use crate::testing::COMMON;
 use crate::{Connection, Input, Member, Output, Probes, SourceNat, Traffic};
 
-use holdfast_datapath::{AddressesV6, OutsideV6, Prefix, WorkerCommand, WorkerEvent};
+use holdfast_datapath::{AddressesV6, OutsideV6, Prefix, Tables, WorkerCommand, WorkerEvent};
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::frame::parse_ip;
-use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp, icmpv6, ipv4, ipv6, ndp};
+use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp, icmpv6, ipv4, ipv6, ndp, tcp};
 use holdfast_replica::Recovered;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 const HOST: MacAddr = MacAddr([2, 0, 0, 7, 7, 7]);
 const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
@@ -22,27 +23,32 @@ const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 10);
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const DNS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 53);
 
-struct Lan {
-    member: Member,
-    now: Nanos,
+pub(super) struct Lan {
+    pub(super) member: Member,
+    pub(super) now: Nanos,
     /// The addresses for which a host answers ARP or neighbour discovery.
-    neighbours: Vec<IpAddr>,
+    pub(super) neighbours: Vec<IpAddr>,
     /// Whether the neighbours are gone, and a switch answers broadcasts for them from its cache.
     is_cached: bool,
     /// The hosts that answer only the member's own address.
-    filtering: Vec<IpAddr>,
+    pub(super) filtering: Vec<IpAddr>,
     /// The hosts that answer nobody.
     silent: Vec<IpAddr>,
     /// The ports and ICMP identifiers besides 500 to which a firewall passes replies.
     open_ports: RangeInclusive<u16>,
     /// The source and destination of every packet that the member has sent.
-    contacts: BTreeSet<[IpAddr; 2]>,
+    pub(super) contacts: BTreeSet<[IpAddr; 2]>,
     /// The ARP requests that the member has sent.
     questions: Vec<arp::Repr>,
+    /// Every frame that the member has sent.
+    pub(super) frames: Vec<(Side, Box<[u8]>)>,
+    /// The number of TCP resets among them.
+    pub(super) resets: usize,
+    pub(super) tables: Option<Arc<Tables>>,
 }
 
 impl Lan {
-    fn new(edit: impl FnOnce(&mut Traffic)) -> Self {
+    pub(super) fn new(edit: impl FnOnce(&mut Traffic)) -> Self {
         let (mut config, now) = (config(), Nanos::from_secs(1));
         let traffic = config.traffic.as_mut().unwrap();
         let ranges = vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 9].into())];
@@ -72,6 +78,9 @@ impl Lan {
             open_ports: 0..=u16::MAX,
             contacts: BTreeSet::new(),
             questions: Vec::new(),
+            frames: Vec::new(),
+            resets: 0,
+            tables: None,
         }
     }
 
@@ -100,7 +109,7 @@ impl Lan {
             parse_ip(packet).filter(|it| !it.1.is_multicast())?;
         let mut message = message.to_vec();
         self.contacts.insert([source, host]);
-        let at = if protocol == ipv4::PROTOCOL_UDP { 0 } else { 4 };
+        let at = if matches!(protocol, ipv4::PROTOCOL_UDP | ipv4::PROTOCOL_TCP) { 0 } else { 4 };
         let port = u16::from_be_bytes([message[at], message[at + 1]]);
         if self.silent.contains(&host) || port != 500 && !self.open_ports.contains(&port) {
             return None;
@@ -111,6 +120,8 @@ impl Lan {
             frame::datagram((host, 53).into(), (source, port).into(), &message[8..])?
         } else if is_filtered {
             return None;
+        } else if protocol == ipv4::PROTOCOL_TCP {
+            self.accept(source, host, &message)?
         } else if let (IpAddr::V6(source), IpAddr::V6(host)) = (source, host) {
             let Ok(icmpv6::Repr::EchoRequest { identifier, sequence, data }) =
                 icmpv6::Repr::parse(&message, source, host)
@@ -128,6 +139,29 @@ impl Lan {
             frame::ipv4_packet(&ipv4::Repr::new(host, source, ipv4::PROTOCOL_ICMP, 0), &message)
         };
         Some(frame::ethernet_frame(to, HOST, &reply))
+    }
+
+    /// Returns the SYN-ACK for a SYN, and counts a reset.
+    fn accept(&mut self, source: IpAddr, host: IpAddr, segment: &[u8]) -> Option<Vec<u8>> {
+        let request = tcp::View::parse(segment).unwrap();
+        if request.flags() == tcp::FLAG_RST {
+            self.resets += 1;
+            return None;
+        }
+
+        let mut answer = segment.to_vec();
+        answer[..4].rotate_left(2);
+        answer[8..12].copy_from_slice(&request.sequence().wrapping_add(1).to_be_bytes());
+        answer[13] = tcp::FLAG_SYN | tcp::FLAG_ACK;
+        match (host, source) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => {
+                Some(frame::ipv4_packet(&ipv4::Repr::new(from, to, ipv4::PROTOCOL_TCP, 0), &answer))
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) => {
+                Some(frame::ipv6_packet(&ipv6::Repr::new(from, to, ipv4::PROTOCOL_TCP, 0), &answer))
+            }
+            _ => None,
+        }
     }
 
     fn receive(&mut self, side: Side, frame: &[u8]) {
@@ -156,7 +190,7 @@ impl Lan {
     }
 
     /// Runs the member, and returns the code and the subject of each problem.
-    fn run(&mut self, seconds: u64) -> Vec<String> {
+    pub(super) fn run(&mut self, seconds: u64) -> Vec<String> {
         self.run_ms(seconds * 1_000)
     }
 
@@ -172,7 +206,9 @@ impl Lan {
                     }
                     Output::Worker { command: WorkerCommand::Transmit { side, frame }, .. } => {
                         self.answer(&frame).iter().for_each(|it| self.receive(side, it));
+                        self.frames.push((side, frame));
                     }
+                    Output::PublishTables(tables) => self.tables = Some(tables),
                     _ => {}
                 }
             }

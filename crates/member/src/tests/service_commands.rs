@@ -46,6 +46,7 @@ pub(crate) fn service(id: u16, targets: &[u64]) -> ServiceConfig {
         check: Some(Check::Http(crate::HttpCheck::new(80, "/health")).into()),
         policy: ServicePolicy::default(),
         affinity: holdfast_datapath::Affinity::Peer,
+        direct: None,
     }
 }
 

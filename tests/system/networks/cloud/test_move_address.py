@@ -181,6 +181,12 @@ class Moves(unittest.TestCase):
             self.assertEqual(run(cloud, statuses=(status,), more="address =")[0], 0)
             self.assertEqual((cloud.holder, cloud.others), (holder, {FURTHER: OWN}))
 
+    def test_each_address_for_direct_clients_moves_to_the_interface_of_its_subnet(self) -> None:
+        cloud, nat = Cloud(), "10.0.2.102"
+        status = {**OWNER, "floating_addresses": [FURTHER, nat]}
+        self.assertEqual(run(cloud, statuses=(status,), more=f"inside_interface = {INSIDE}")[0], 0)
+        self.assertEqual(cloud.others, {FURTHER: OWN, nat: INSIDE, INSIDE_ADDRESS: INSIDE})
+
     def test_routes_and_the_public_address_move_between_zones(self) -> None:
         cloud = Cloud([(503, "RequestLimitExceeded")])
         self.assertEqual(run(cloud, more="route_tables = rtb-a rtb-b\nelastic_ip = eipalloc-1")[0], 0)

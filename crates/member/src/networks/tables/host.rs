@@ -74,6 +74,8 @@ pub(super) fn table(
     cluster_ports.dedup();
     let is_open = traffic.addresses.nat.machine_networks && traffic.own.host_address().is_some();
     let [outside_v6, inside_v6] = traffic.own.v6;
+    let mut direct = traffic.direct_addresses();
+    direct.extend(traffic.direct_nat_addresses().into_iter().map(IpAddr::V4));
     Some(Box::new(HostTable {
         // No reply could return without an inside IPv6 address.
         own_v6: inside_v6
@@ -86,6 +88,7 @@ pub(super) fn table(
         networks: Arc::clone(&configured.networks),
         learned: learned.clone(),
         nat_addresses: traffic.nat_addresses().to_vec(),
+        direct_addresses: direct.into_iter().collect(),
         is_in_cloud: cx.is_in_cloud(),
         probe_port: traffic.addresses.probe_port(),
         host_ports: Some(traffic.addresses.nat.host_ports.clone()),

@@ -66,7 +66,8 @@ impl TablesKeeper {
         ranges.truncate(SITE_RULES_MAX);
 
         // A rule for a network that contains others' addresses would give one worker all their packets.
-        let own = traffic.nat_addresses().iter().chain([&traffic.addresses.inside]);
+        let direct = traffic.direct_nat_addresses();
+        let own = traffic.nat_addresses().iter().chain(&direct).chain([&traffic.addresses.inside]);
         let own_v6 = traffic.addresses.v6.map(|it| IpAddr::V6(it.inside));
         let own: Vec<IpAddr> = own.map(|it| IpAddr::V4(*it)).chain(own_v6).collect();
         let is_exclusive = |range: &AddressRange| {

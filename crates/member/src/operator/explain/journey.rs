@@ -1,6 +1,6 @@
 //! Describes for an operator, step by step, how the packets of a flow are handled.
 
-use super::Findings;
+use super::{Findings, direct};
 use crate::Delivery;
 use crate::operator::sa_list::protocol;
 use crate::operator::targets::TargetReply;
@@ -18,7 +18,13 @@ pub(super) fn explanation(findings: Findings) -> Explanation {
     let (source, destination) = flow.addresses();
     let (source_port, destination_port) = flow.ports();
     let row = u64::try_from(findings.explanation.row.0).ok();
+    let is_direct = findings.explanation.is_direct;
+    let (to_target, to_peer) = match is_direct {
+        true => (direct::to_target(&findings), direct::to_client(&findings)),
+        false => (to_target(&findings), Some(to_peer(&findings))),
+    };
     Explanation {
+        direct: is_direct,
         protocol: protocol(flow.protocol()),
         source: end(source, source_port),
         destination: end(destination, destination_port),
@@ -28,8 +34,8 @@ pub(super) fn explanation(findings: Findings) -> Explanation {
         row: row.filter(|_| findings.ports_known && findings.named.is_none()),
         service: findings.service.clone().unwrap_or_default(),
         target: findings.target.as_ref().map(|target| target.name.clone()).unwrap_or_default(),
-        to_target: Some(to_target(&findings)),
-        to_peer: Some(to_peer(&findings)),
+        to_target: Some(to_target),
+        to_peer,
         child_sa: findings.child,
     }
 }
@@ -216,7 +222,7 @@ fn sa_steps(sa: &ChildSa) -> [Step; 2] {
     ]
 }
 
-fn known(findings: &Findings) -> String {
+pub(super) fn known(findings: &Findings) -> String {
     match findings.explanation.known {
         Some(flow) => format!("in the flow table; its last packet arrived {} ms ago", flow.idle_ms),
         None => "not in the flow table yet; the next packet creates the entry".to_owned(),
@@ -224,7 +230,7 @@ fn known(findings: &Findings) -> String {
 }
 
 /// Returns, for `holdfast explain`, the reason why a flow goes to its target (backend server).
-fn target_reason(findings: &Findings) -> String {
+pub(super) fn target_reason(findings: &Findings) -> String {
     match (&findings.passed_over, findings.explanation.known) {
         (None, Some(_)) => "the flow stays with its current target".to_owned(),
         (None, None) if findings.named.is_some() => {
@@ -268,7 +274,7 @@ fn delivery(target: &TargetReply, local: bool) -> String {
     }
 }
 
-const fn is_before_the_target(end: &Result<usize, DropReason>) -> bool {
+pub(super) const fn is_before_the_target(end: &Result<usize, DropReason>) -> bool {
     !matches!(end, Ok(_) | Err(DropReason::NeighbourUnresolved | DropReason::MarkKeyMissing))
 }
 
@@ -301,7 +307,11 @@ fn length(requested: usize, whole_max: usize) -> String {
     }
 }
 
-fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, findings: &Findings) -> Journey {
+pub(super) fn dropped(
+    steps: Vec<Step>,
+    end: &Result<usize, DropReason>,
+    findings: &Findings,
+) -> Journey {
     let reason = end.err();
     let selectors = [DropReason::SelectorMismatch, DropReason::NoPolicy];
     let next_action = match reason {
@@ -309,6 +319,12 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, findings: &Finding
             if !findings.ports_known =>
         {
             "specify the source and destination ports, because access rules may cover only some ports"
+        }
+        Some(reason) if selectors.contains(&reason) && findings.is_outside_tunnels => {
+            "no connection has this source, and only VPN peers can reach this service; to admit other clients, run `holdfast service set NAME --direct-from PREFIX`"
+        }
+        Some(DropReason::DirectClosed) if findings.flow.ports().1 == 0 => {
+            "specify the destination port"
         }
         Some(reason) if selectors.contains(&reason) && !findings.ports_known => {
             "specify the source and destination ports, because an SA's traffic selectors may cover only some ports"
@@ -368,6 +384,13 @@ const fn remedy(reason: DropReason) -> &'static str {
         }
         DropReason::SequenceEnd => {
             "wait while the SA is rekeyed; if the drops continue, check the peer"
+        }
+        DropReason::DirectClosed => {
+            "run `holdfast service list` to see which TCP ports of this address admit direct clients"
+        }
+        DropReason::DirectSource => "add the client's network to `direct_from` of the service",
+        DropReason::DirectPeerSource => {
+            "connect through the tunnel, or from an address that no pool, site or learned route contains"
         }
         _ => "look up the drop reason in docs/drop-reasons.md",
     }

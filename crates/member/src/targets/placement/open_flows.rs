@@ -20,7 +20,7 @@ use crate::config::{Backend, Delivery, MemberConfig};
 use crate::context::Context;
 use crate::limits;
 use crate::targets::Targets;
-use holdfast_cluster::{MemberId, State, TargetId};
+use holdfast_cluster::{MemberId, TargetId};
 use holdfast_datapath::TCP_IDLE_S;
 use holdfast_packet::{Flow, Nanos};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,8 @@ pub struct OpenFlows {
 pub(super) struct Counts {
     by_target: BTreeMap<TargetId, u64>,
     by_backend: BTreeMap<u64, u64>,
+    /// The part of `by_backend` that the last scan has found to belong to direct clients.
+    direct: BTreeMap<u64, u64>,
     /// The targets that may have unknown flows of earlier owners, until `unknown_until`.
     unknown: BTreeSet<TargetId>,
     unknown_until: Nanos,
@@ -49,7 +51,7 @@ pub(super) struct Counts {
     mapped: BTreeSet<u64>,
     /// The targets that may have got flows since the last scan, before a drain or by a transfer.
     outdated: BTreeSet<TargetId>,
-    /// The time by which every flow through the SAs that this member has seen would have timed out.
+    /// The time by which every flow that may have been open so far would have timed out.
     flows_possible_until: Nanos,
     /// The time until which a standby trusts that its list is the owner's current list.
     confirmed_until: Nanos,
@@ -76,11 +78,9 @@ pub(super) fn nat_backends(config: &MemberConfig) -> BTreeSet<u64> {
 }
 
 impl Counts {
-    /// Notes whether peers can have flows now. Every member calls this in each turn.
-    pub(super) fn observe(&mut self, state: &State, now: Nanos) {
-        if state.children().len() > 0 {
-            self.flows_possible_until = now.plus_secs(TCP_IDLE_S);
-        }
+    /// Notes that peers or direct clients can have flows now. Every member checks this in each turn.
+    pub(super) fn note_possible_flows(&mut self, now: Nanos) {
+        self.flows_possible_until = now.plus_secs(TCP_IDLE_S);
     }
 
     /// Replaces the counts with the `listed` flows and the counts of each backend's other flows.
@@ -102,11 +102,14 @@ impl Counts {
             }
         }
         self.by_backend = by_backend;
+        self.direct.clear();
     }
 
     /// Starts the counts of a new owner from the `list` of the previous owner.
     pub(super) fn inherit(&mut self, cx: &Context, now: Nanos, list: &List) {
-        self.observe(cx.replica.state(), now);
+        if cx.replica.state().children().len() > 0 {
+            self.note_possible_flows(now);
+        }
         self.replace(&cx.config, list.placement.exceptions(), BTreeMap::new());
         let targets = cx.config.targets().iter().map(|target| target.id);
         self.unknown = targets.filter(|id| !list.fully_listed.contains(id)).collect();
@@ -167,6 +170,7 @@ impl Placements {
     ) -> BTreeSet<TargetId> {
         let counts = &mut self.counts;
         counts.replace(&cx.config, &findings.exceptions, findings.unlisted.clone());
+        counts.direct.clone_from(&findings.direct);
         counts.mapped.clone_from(&findings.mapped);
         let targets = cx.config.targets().iter().map(|target| target.id);
         let mut draining: BTreeSet<_> =
@@ -229,6 +233,11 @@ impl Targets {
             && counts.are_all_tracked(now, backend.target)
             && [backend.id, backend.target].iter().all(|id| !counts.outdated.contains(id));
         OpenFlows { count: counts.by_backend.get(&backend.id.0).copied().unwrap_or(0), is_complete }
+    }
+
+    /// Returns the number of direct clients' flows among [those](Self::open_flows_of).
+    pub(crate) fn direct_flows_of(&self, backend: &Backend) -> u64 {
+        self.placements.counts.direct.get(&backend.id.0).copied().unwrap_or(0)
     }
 
     /// Handles the start, change or end of a drain.

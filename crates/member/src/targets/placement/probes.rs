@@ -39,7 +39,8 @@ impl Round {
         };
         let is_tcp = info.key.protocol() == ipv4::PROTOCOL_TCP;
 
-        if is_wanted && is_tcp && self.flows.len() < limits::FLOW_PROBES_MAX {
+        // The workers know no MAC address at which they could ask a direct client.
+        if is_wanted && is_tcp && !info.is_direct && self.flows.len() < limits::FLOW_PROBES_MAX {
             self.flows.insert((info.key, info.target), *info);
         }
     }

@@ -90,7 +90,8 @@ impl Scan {
             if now >= entry.until || self.tally.is_mapped(entry.backend) {
                 unseen.remove(&flow);
             } else {
-                self.tally.add_unseen(tables, config, now, &entry.info(flow, now));
+                let info = entry.info(flow, now, tables.is_direct(config, &flow));
+                self.tally.add_unseen(tables, config, now, &info);
             }
         }
         Stage::Inherited { after }
@@ -111,12 +112,12 @@ impl Scan {
 
         let enough = self.tally.entries.saturating_add(limits::FLOWS_PER_STEP as u64);
         for _ in 0..limits::NAT_BLOCKS_SCANNED_PER_STEP {
-            let Some(block) = tables.nat.block_after(after) else { return Stage::Done };
+            let Some(block) = tables.nat.any_block_after(after) else { return Stage::Done };
             after = Some(block);
 
             for delivered in tables.nat.table().delivered(block, now, self.inherited) {
                 if let Some(target) = targets.get(&IpAddr::V4(delivered.target)) {
-                    self.tally.add_mapping(tables, config, now, delivered.flow, target);
+                    self.tally.add_mapping(tables, config, now, &delivered, target);
                 }
             }
             if self.tally.entries >= enough {

@@ -28,6 +28,9 @@ use holdfast_packet::{Flow, Nanos, ipv4};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
+/// The maximum number of flows in a transfer.
+const FLOWS_MAX: usize = limits::TRANSFERRED_FLOWS_MAX + limits::DIRECT_TRANSFERRED_MAX;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Kept,
@@ -42,6 +45,8 @@ pub(super) struct Outgoing {
     phase: Phase,
     until: Nanos,
     flows: BTreeMap<Flow, Unseen>,
+    /// The number of `flows` that belong to direct clients.
+    direct: usize,
     /// The backends whose flows the new owner finds in its NAT mappings.
     mapped: BTreeSet<u64>,
     /// The backends that have flows for which there was no room.
@@ -69,15 +74,21 @@ impl Outgoing {
         if !info.is_open {
             if known.is_some_and(|it| it.backend == new.backend) {
                 self.flows.remove(&info.key);
+                self.direct = self.direct.saturating_sub(info.is_direct.into());
             }
             return;
         }
 
-        // The flows that hashing would misplace have room of their own.
-        let room = limits::TRANSFERRED_FLOWS_MAX.saturating_sub(self.flows.len());
-        let fits =
-            room > limits::PLACEMENTS_MAX || room > 0 && placement.listed(&info.key).is_some();
+        // Direct clients have room of their own, and so do the flows that hashing would misplace.
+        let of_peers = self.flows.len().saturating_sub(self.direct);
+        let (most, used, reserved) = match info.is_direct {
+            true => (limits::DIRECT_TRANSFERRED_MAX, self.direct, limits::DIRECT_PLACEMENTS_MAX),
+            false => (limits::TRANSFERRED_FLOWS_MAX, of_peers, limits::PLACEMENTS_MAX),
+        };
+        let room = most.saturating_sub(used).min(FLOWS_MAX.saturating_sub(self.flows.len()));
+        let fits = room > reserved || room > 0 && placement.listed(&info.key).is_some();
         if fits || known.is_some() {
+            self.direct += usize::from(info.is_direct && known.is_none());
             self.flows.insert(info.key, new);
         } else {
             self.left_out.insert(new.backend);
@@ -108,7 +119,7 @@ impl Incoming {
 
     /// Adds the flows of a part. Returns `None` if the part is malformed or repeats an earlier one.
     fn add(&mut self, now: Nanos, part: &OpenFlowsPart) -> Option<()> {
-        let room = limits::TRANSFERRED_FLOWS_MAX.saturating_sub(self.flows.len());
+        let room = FLOWS_MAX.saturating_sub(self.flows.len());
         if part.flows.len() > room.min(limits::FLOWS_PER_STEP) {
             return None;
         }
@@ -206,6 +217,7 @@ impl Targets {
         let placements = &mut self.placements;
         (placements.scan, placements.incoming) = (None, None);
         let flows = std::mem::take(&mut placements.unseen);
+        let direct = std::mem::take(&mut placements.unseen_direct).min(flows.len());
         if !is_planned || !is_possible(cx) {
             return cx.out.command_all(|| WorkerCommand::ForgetFlows);
         }
@@ -215,6 +227,7 @@ impl Targets {
             phase: Phase::Kept,
             until: now.plus_ms(limits::FLOW_TRANSFER_TIMEOUT_MS),
             flows,
+            direct,
             mapped: BTreeSet::new(),
             left_out: BTreeSet::new(),
         });
@@ -340,15 +353,29 @@ mod tests {
             phase: Phase::Kept,
             until: NOW,
             flows: (0..full).map(|number| (flow(number), on(1))).collect(),
+            direct: 0,
             mapped: BTreeSet::new(),
             left_out: BTreeSet::new(),
         };
 
         for (number, backend) in [(0, 1), (full + 1, 3), (full, 2)] {
-            outgoing.add(NOW, &on(backend).info(flow(number), NOW), &placement);
+            outgoing.add(NOW, &on(backend).info(flow(number), NOW, false), &placement);
         }
 
         assert_eq!(outgoing.left_out, [3].into());
+        assert!(outgoing.flows.contains_key(&flow(full)));
+
+        // The peers' room is full, but that of direct clients is not. It ends without taking theirs.
+        let share = limits::DIRECT_TRANSFERRED_MAX - limits::DIRECT_PLACEMENTS_MAX;
+        for number in 2 * full..=2 * full + share {
+            outgoing.add(NOW, &on(4).info(flow(number), NOW, true), &placement);
+        }
+        assert_eq!((outgoing.direct, &outgoing.left_out), (share, &[3, 4].into()));
+
+        let ended = FlowInfo { is_open: false, ..on(2).info(flow(full), NOW, false) };
+        outgoing.add(NOW, &ended, &placement);
+        assert!(!outgoing.flows.contains_key(&flow(full)));
+        outgoing.add(NOW, &on(2).info(flow(full), NOW, false), &placement);
         assert!(outgoing.flows.contains_key(&flow(full)));
     }
 }

@@ -23,6 +23,8 @@ pub(super) enum Symptom {
     Reset,
     /// It answers neither peers nor probes, whatever the other backends do.
     Probed,
+    /// It accepts no probes on the path of direct clients.
+    Direct,
 }
 
 /// The verdict on a backend that answers nobody at `destination`.
@@ -113,9 +115,23 @@ impl Findings {
                 "run `holdfast-target status` on the target, and repeat its setup from docs/targets.md",
             ),
         };
+        let named = service;
         let service = service.map_or("default", |it| &it.name);
         let name = &target.name;
         Some(match symptom {
+            Symptom::Direct => {
+                let source =
+                    config.traffic.as_ref()?.direct_probe_source(named?, target, address)?;
+                let fix = match target.delivery {
+                    Delivery::Nat => format!(
+                        "let the target's firewall admit {source} on port {port}, and check the target's route to that address"
+                    ),
+                    Delivery::Clear | Delivery::Marked => format!(
+                        "give the target the address {address} as in docs/targets.md, let its server listen there, and let its firewall admit {source} on port {port}"
+                    ),
+                };
+                Problem::direct_path_failed(name, service, source, fix)
+            }
             Symptom::Unanswered => Problem::target_silent(name, service, destination, cause, fix),
             Symptom::Reset => Problem::target_resets(name, service, destination, port),
             Symptom::Probed => Problem::target_path_failed(name, service, destination, cause, fix),
@@ -138,6 +154,7 @@ impl Findings {
             is_avoided: it.permit.is_some(),
             resets: it.symptom == Symptom::Reset,
             is_probed: it.symptom == Symptom::Probed,
+            is_direct: it.symptom == Symptom::Direct,
             peers: String::new(),
         });
         let ignoring = self.ignored.iter().map(|it| SilentBackend {
@@ -166,6 +183,7 @@ impl Findings {
                 symptom: match (it.resets, it.is_probed) {
                     (true, _) => Symptom::Reset,
                     (_, true) => Symptom::Probed,
+                    _ if it.is_direct => Symptom::Direct,
                     _ => Symptom::Unanswered,
                 },
                 permit: it.is_avoided.then(|| permit.unwrap_or_default()),

@@ -93,6 +93,8 @@ impl Member {
 
     /// Handles a target's answer to a probe, and resets the connection that it has accepted.
     pub(crate) fn on_target_answer(&mut self, now: Nanos, answer: Answer) {
+        self.on_direct_answer(now, answer);
+
         let Answer { to: source, number, is_accepted } = answer;
         let Some(sampling) = &mut self.targets.silence.sampling else { return };
         let probe = sampling.prober.on_answer(now, source, number);

@@ -1,0 +1,206 @@
+//! Probes each target on the path that direct clients take.
+//!
+//! Nothing is learned from these clients' handshakes, because strangers must cause no work here and
+//! direct return hides the answers. The paths therefore follow from the configuration.
+//!
+//! | Delivery      | The SYN goes                                   | It shows that the target            |
+//! |---------------|------------------------------------------------|-------------------------------------|
+//! | NAT           | from `direct_nat` to the target's address      | admits and reaches the NAT address  |
+//! | direct return | from the inside address to the service address | holds that address and serves at it |
+//!
+//! Its source port is 500, which no NAT mapping has.
+
+use super::findings::{Findings, Silent, Symptom};
+use super::port_on_target;
+use crate::config::{Delivery, MemberConfig, TargetConfig};
+use crate::limits;
+use crate::member::Member;
+use holdfast_cluster::TargetId;
+use holdfast_packet::path_test::{self, Answer};
+use holdfast_packet::udp::PORT_IKE;
+use holdfast_packet::{Nanos, Side, frame};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+/// The addresses of a probe. Services with equal ends share one, because a target would reset two
+/// handshakes between the same ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ends {
+    /// The next hop to the target.
+    hop: IpAddr,
+    source: SocketAddr,
+    destination: SocketAddr,
+}
+
+/// The backends that a path serves, each with the address and port that its clients connect to.
+type Users = Vec<(TargetId, SocketAddr)>;
+
+#[derive(Debug)]
+struct Path {
+    users: Users,
+    /// The number of all its probes, so that a repeated SYN continues the target's handshake.
+    number: u16,
+    due: Nanos,
+    /// The number of probes since the last accepted one, including the one in progress.
+    misses: u8,
+}
+
+/// The owner's tests of the paths of direct clients.
+#[derive(Debug)]
+pub(super) struct DirectProber {
+    paths: BTreeMap<Ends, Path>,
+    number: u16,
+    /// The backends whose paths have failed under the previous owner, until the first round.
+    inherited: BTreeSet<TargetId>,
+}
+
+impl DirectProber {
+    pub(super) fn inherit(findings: &Findings) -> Self {
+        let failed = findings.silent.iter().filter(|(_, it)| it.symptom == Symptom::Direct);
+        let inherited = failed.map(|(backend, _)| *backend).collect();
+        Self { paths: BTreeMap::new(), number: 0, inherited }
+    }
+
+    /// Replaces the paths with those that are `wanted`, and returns the probes that are due.
+    fn next_round(&mut self, now: Nanos, wanted: BTreeMap<Ends, Users>) -> Vec<(Ends, u16)> {
+        let mut before = std::mem::take(&mut self.paths);
+        let inherited = std::mem::take(&mut self.inherited);
+        for (ends, users) in wanted {
+            let has_failed = users.iter().any(|(backend, _)| inherited.contains(backend));
+            let path = before.remove(&ends).unwrap_or_else(|| {
+                self.number = self.number.wrapping_add(2);
+                let misses = if has_failed { limits::TARGET_PROBE_MISSES } else { 0 };
+                Path { users: Vec::new(), number: self.number, due: now, misses }
+            });
+            self.paths.insert(ends, Path { users, ..path });
+        }
+
+        let mut due: Vec<_> = self.paths.iter_mut().filter(|(_, it)| it.due <= now).collect();
+        due.sort_by_key(|(_, it)| it.due);
+
+        let mut probes = Vec::new();
+        for (ends, path) in due.into_iter().take(limits::TARGET_PROBES_PER_ROUND) {
+            path.misses = path.misses.saturating_add(1);
+            path.due = now.plus_ms(match path.misses > limits::TARGET_PROBE_MISSES {
+                true => limits::TARGET_PROBE_MS,
+                false => limits::TARGET_PROBE_RETRY_MS,
+            });
+            probes.push((*ends, path.number));
+        }
+        probes
+    }
+
+    /// Takes in an answer, and returns the paths on which it may have left a handshake open. A reset
+    /// is no success, because the target would refuse the clients too.
+    fn on_answer(&mut self, now: Nanos, answer: Answer) -> Vec<Ends> {
+        let mut candidates = Vec::new();
+        if !answer.is_accepted {
+            return candidates;
+        }
+
+        for (ends, path) in self.paths.iter_mut().filter(|(it, _)| it.source == answer.to) {
+            if path.number.wrapping_add(1) == answer.number {
+                (path.misses, path.due) = (0, now.plus_ms(limits::TARGET_PROBE_MS));
+                return vec![*ends];
+            }
+            // An unknown number is that of a previous owner's handshake, which blocks its path.
+            if path.misses > 0 && candidates.len() < limits::TARGET_PROBES_PER_ROUND {
+                candidates.push(*ends);
+            }
+        }
+        candidates
+    }
+
+    /// Returns the backends whose paths have failed.
+    pub(super) fn failures(&self) -> impl Iterator<Item = (TargetId, Silent)> {
+        let failed = self.paths.values().filter(|it| it.misses > limits::TARGET_PROBE_MISSES);
+        let finding = |&(backend, destination): &(TargetId, SocketAddr)| {
+            let symptom = Symptom::Direct;
+            (backend, Silent { destination, answers_other_ports: false, symptom, permit: None })
+        };
+        failed.flat_map(|it| &it.users).map(finding).take(limits::SILENT_BACKENDS_MAX)
+    }
+}
+
+/// Returns the paths to the backends for which `is_open` holds.
+fn wanted_paths(
+    config: &MemberConfig,
+    is_open: impl Fn(TargetId, &TargetConfig) -> bool,
+) -> BTreeMap<Ends, Users> {
+    let mut wanted: BTreeMap<Ends, Users> = BTreeMap::new();
+    let Some(traffic) = &config.traffic else { return wanted };
+    let mut services = config.services().iter().filter(|it| it.direct.is_some()).peekable();
+    if services.peek().is_none() {
+        return wanted;
+    }
+
+    let targets: BTreeMap<_, _> = config.targets().iter().map(|it| (it.id, it)).collect();
+    let mut room = limits::DIRECT_PATHS_MAX;
+    for service in services {
+        // A server need not listen on every port of a range.
+        let Some((port, _)) = service.ports.iter().find(|(first, last)| first == last) else {
+            continue;
+        };
+
+        for served in service.direct_addresses().map(|it| SocketAddr::new(it, *port)) {
+            let port = port_on_target(config, Some(service), served);
+            let paths = service.backends.iter().filter_map(|backend| {
+                let target = *targets.get(&backend.target)?;
+                let source = traffic.direct_probe_source(service, target, served.ip())?;
+                let to =
+                    if target.delivery == Delivery::Nat { target.address } else { served.ip() };
+                let ends = Ends {
+                    hop: target.hop(),
+                    source: SocketAddr::new(source, PORT_IKE),
+                    destination: SocketAddr::new(to, port),
+                };
+                is_open(backend.id, target).then_some((ends, backend.id))
+            });
+
+            for (ends, backend) in paths.take(room) {
+                wanted.entry(ends).or_default().push((backend, served));
+                room -= 1;
+            }
+        }
+    }
+    wanted
+}
+
+impl Member {
+    /// Sends the next round of probes on the paths of direct clients.
+    pub(super) fn probe_direct_paths(&mut self, now: Nanos) {
+        let Self { cx, tables, networks, succession, targets, .. } = self;
+        let Some(sampling) = &mut targets.silence.sampling else { return };
+        // While the addresses are elsewhere, so are the answers.
+        let is_on = cx.config.addresses().is_some_and(|it| it.probes.paths)
+            && cx.is_active_owner(now)
+            && succession.unmoved_addresses(cx).is_empty();
+
+        let services = tables.balancer.services();
+        let wanted = wanted_paths(&cx.config, |backend, target| {
+            is_on
+                && services.backend(backend.0).is_some_and(|it| it.weight > 0)
+                && networks.target(target.hop()).is_some()
+        });
+        for (ends, number) in sampling.direct.next_round(now, wanted) {
+            self.send_direct_probe(ends, path_test::syn(ends.source, ends.destination, number, 0));
+        }
+    }
+
+    /// Handles a target's answer to such a probe, and resets the connection that it has accepted.
+    pub(super) fn on_direct_answer(&mut self, now: Nanos, answer: Answer) {
+        let Some(sampling) = &mut self.targets.silence.sampling else { return };
+        for ends in sampling.direct.on_answer(now, answer) {
+            let reset = path_test::reset(ends.source, ends.destination, answer.number);
+            self.send_direct_probe(ends, reset);
+        }
+    }
+
+    fn send_direct_probe(&mut self, ends: Ends, packet: Option<Vec<u8>>) {
+        let Some((packet, hop)) = packet.zip(self.networks.target(ends.hop)) else { return };
+        let [v4, v6] = self.cx.config.floating_macs(Side::Inside);
+        let own = if ends.source.is_ipv4() { v4 } else { v6 };
+
+        self.cx.out.transmit(Side::Inside, frame::ethernet_frame(hop, own, &packet).into());
+    }
+}
