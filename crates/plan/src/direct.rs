@@ -65,22 +65,39 @@ enum Claim {
     WhileUsed,
 }
 
-fn ranges_of(connection: &Connection, claim: Claim) -> impl Iterator<Item = AddressRange> {
-    let claim_of = move |range: &RankedRange| {
+impl Claim {
+    fn of(connection: &Connection, range: &RankedRange) -> Self {
         let is_filter = connection.bgp().is_some() && is_whole_block(range);
         if is_site(range) && !is_filter && !connection.transport {
-            Claim::Always
+            Self::Always
         } else {
-            Claim::WhileUsed
+            Self::WhileUsed
         }
-    };
-    connection.remote_ranges().filter(move |it| claim_of(it) == claim).map(|it| it.0)
+    }
+}
+
+/// Returns the addresses on which a connection has such a claim. A narrower local network within a
+/// remote range stays local.
+fn ranges_of(traffic: &Traffic, connection: &Connection, claim: Claim) -> Vec<AddressRange> {
+    let own = &traffic.addresses;
+    let inside = AddressRange::V4(own.inside_prefix.network(), own.inside_prefix.broadcast());
+    let selectors = connection.inside_ts();
+
+    let mut ranges = Vec::new();
+    for (range, width) in connection.remote_ranges().filter(|it| Claim::of(connection, it) == claim)
+    {
+        let local =
+            selectors.iter().map(|it| it.addresses).chain(own.inside_hosts.then_some(inside));
+        let enclosed = Sources::new(local.filter(|it| it.span() < width));
+        ranges.extend(Sources(vec![range]).without(&enclosed).0);
+    }
+    ranges
 }
 
 /// The addresses that the connections take from direct clients, before and after a change.
 struct Claims<'a> {
-    /// The connections after the change.
-    connections: &'a [Connection],
+    /// The configuration after the change.
+    traffic: &'a Traffic,
     always: Sources,
     added: Sources,
     released: Sources,
@@ -90,12 +107,16 @@ struct Claims<'a> {
 impl<'a> Claims<'a> {
     fn of(both: [&'a Traffic; 2]) -> Self {
         let claimed = |claim: Claim| {
-            both.map(|it| Sources::new(it.connections.iter().flat_map(|it| ranges_of(it, claim))))
+            both.map(|traffic| {
+                Sources::new(
+                    traffic.connections.iter().flat_map(|it| ranges_of(traffic, it, claim)),
+                )
+            })
         };
         let [before, after] = claimed(Claim::Always);
 
         Self {
-            connections: &both[1].connections,
+            traffic: both[1],
             added: after.without(&before),
             released: before.without(&after),
             always: after,
@@ -106,8 +127,9 @@ impl<'a> Claims<'a> {
     /// Names the connections that have such a claim on any of the `sources`.
     fn holders(&self, sources: &Sources, claim: Claim) -> String {
         let wanted = RangeWidths::new(sources.0.iter().map(|it| (*it, 0)));
-        let holders = self.connections.iter().filter(|connection| {
-            ranges_of(connection, claim).any(|range| wanted.narrower_in(&(range, 1)).is_some())
+        let holders = self.traffic.connections.iter().filter(|connection| {
+            let ranges = ranges_of(self.traffic, connection, claim);
+            ranges.into_iter().any(|range| wanted.narrower_in(&(range, 1)).is_some())
         });
         listed(holders.map(|it| format!("{:?}", it.name)))
     }
@@ -359,6 +381,12 @@ mod tests {
         let anywhere = with_site(&office, "0.0.0.0/0");
         assert_finds(&office, &anywhere, &[overlap(Severity::Warning, "in 10.1.0.0/16 ")]);
         assert_finds(&anywhere, &anywhere, &[]);
+
+        // The workers know that the connection's own local network is not behind its tunnel.
+        let local = office.replace("name = 'acme'", "name = 'acme'\nlocal_ts = ['10.1.0.0/16']");
+        for network in ["0.0.0.0/0", "10.0.0.0/8"] {
+            assert_finds(&local, &with_site(&local, network), &[]);
+        }
     }
 
     #[test]
