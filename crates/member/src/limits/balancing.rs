@@ -177,8 +177,8 @@ pub const LOAD_MARGIN_PERCENT: u32 = 10;
 /// log entry was lost.
 pub const MARK_SECRET_RETRY_MS: u64 = 1_000;
 
-/// The maximum number of service addresses that admit direct clients. A takeover announces them all
-/// at once.
+/// The maximum number of service addresses and NAT addresses for direct clients together. A takeover
+/// announces them all at once.
 pub const DIRECT_ADDRESSES_MAX: usize = 32;
 
 /// The maximum number of direct clients' flows among the [`PLACEMENTS_MAX`]. Peers' flows take their
