@@ -8,6 +8,7 @@ pub(crate) mod affinity;
 pub(crate) mod aggregation;
 pub(crate) mod command;
 pub(crate) mod counters;
+pub(crate) mod direct;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod handoff;

@@ -55,8 +55,11 @@
 //!   those ports are encrypted only for that session.
 //! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
 //!   packet it quotes.
-//! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets
-//!   encapsulated in GUE and authenticated with the key of the current epoch ([`Marker`]).
+//! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] receives its packets
+//!   encapsulated in GUE and authenticated with the key of the current epoch ([`Marker`]), unless they
+//!   come from a direct client.
+//! * A clear packet reaches a service only if the [`DirectTable`] admits it and no peer can have its
+//!   source. It is never authenticated, routed or encrypted, and causes no event.
 //!
 //! # Example
 //!
@@ -101,6 +104,7 @@ pub use control::command::{
     Allowance, Refused, Resumed, Retired, SaInfo, WorkerCommand, WorkerEvent,
 };
 pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
+pub use control::direct::{DirectService, DirectTable};
 pub use control::events::{EventReceiver, EventSender, event_rings};
 pub use control::explain::Explanation;
 pub use control::handoff::{HANDOFF_RING, Handoff, WORKERS_MAX, handoff_budget};
@@ -132,7 +136,8 @@ pub use control::trials::{Trial, TrialPermit};
 pub use control::versions::Versions;
 pub use holdfast_ipsec::DropReason;
 pub use nat::{
-    DeliveredFlow, NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage,
+    DIRECT_REST_S, DeliveredFlow, DirectHandshake, DirectLink, DirectNat, DirectUsage,
+    NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage,
     SkippedPorts,
 };
 pub use sharing::{CipherGroup, CipherJob};

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   outside --> inbound --> distribute --> io        from peers to targets, and elsewhere inside
+//!   either  --> direct ------------------> io        between clients outside tunnels and targets
 //!   inside  --> outbound ----------------> io        from targets to peers
 //!      |---- handoff: to the worker that has the SA
 //!      '---- classify, arp_and_echo: answered here, or for the controller
@@ -18,6 +19,10 @@ mod balance;
 pub(crate) mod cipher;
 pub(crate) mod classify;
 pub(crate) mod delivery;
+pub(crate) mod direct;
+pub(crate) mod direct_errors;
+pub(crate) mod direct_nat;
+pub(crate) mod direct_return;
 pub(crate) mod distribute;
 mod encapsulate;
 mod flow_ends;

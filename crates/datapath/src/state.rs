@@ -1,6 +1,7 @@
 //! The state that a worker keeps between packets, and its lookup structures.
 
 pub(crate) mod active;
+pub(crate) mod admissions;
 pub(crate) mod allowed;
 pub(crate) mod destinations;
 pub(crate) mod fair_share;

@@ -8,6 +8,7 @@ mod bursts;
 mod capture;
 mod counts;
 mod destinations;
+mod direct;
 mod directions;
 mod drops;
 mod events;

@@ -12,6 +12,8 @@ use crate::control::ring::RingReceiver;
 use crate::control::tables::{RateLimit, Tables, TablesReader};
 use crate::nat::PortQueue;
 use crate::nodes::backlog::Backlog;
+use crate::nodes::direct_errors::DirectErrorLimits;
+use crate::nodes::direct_nat::NatHops;
 use crate::nodes::flow_review::FlowReview;
 use crate::nodes::fragmentation::SetAside;
 use crate::nodes::fragments::FragmentTable;
@@ -221,6 +223,11 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) unreachable_limiter: UnreachableLimiter,
     /// The packets of the worker's current burst that are too long and must be fragmented.
     pub(crate) too_long: SetAside<P::Buf>,
+    pub(crate) direct_errors: DirectErrorLimits,
+    pub(crate) nat_hops: NatHops,
+    /// Whether a capture is running or a service admits direct clients. One flag stands for both, so
+    /// that a burst pays for a single test while neither is the case.
+    screens_bursts: bool,
 }
 
 impl<P: Port> Worker<P> {
@@ -228,6 +235,7 @@ impl<P: Port> Worker<P> {
     pub fn new(parts: WorkerParts<P>) -> Self {
         let spi_mask = parts.handoff.workers().next_power_of_two() - 1;
         let holding_budget = parts.limits.held.max(HELD_PACKETS_MIN);
+        let screens_bursts = !parts.tables.current().direct.is_empty();
         let guard = Guard::new(parts.lease.clone(), parts.clock);
         Self {
             commands: parts.commands,
@@ -264,6 +272,9 @@ impl<P: Port> Worker<P> {
                 reports_left: ReportsLeft::of_a_poll(),
                 unreachable_limiter: UnreachableLimiter::default(),
                 too_long: SetAside::new(),
+                direct_errors: DirectErrorLimits::default(),
+                nat_hops: NatHops::new(),
+                screens_bursts,
             },
         }
     }
@@ -369,6 +380,7 @@ impl<P: Port> Worker<P> {
                 break;
             }
         }
+        nodes.screens_bursts = nodes.io.is_tapped() || !tables.current().direct.is_empty();
         if nodes.flow_review.is_due(tables.current().services.map.digest()) {
             nodes.review_flows(&context_at(now, lease, tables.current(), counters));
         }
@@ -704,13 +716,43 @@ impl<P: Port> Nodes<P> {
         burst: &mut ArrayVec<P::Buf, BURST>,
         origin: Origin,
     ) {
+        if self.screens_bursts {
+            return self.dispatch_screened(context, side, burst, origin);
+        }
+        self.process_tunnels(context, side, burst, origin);
+    }
+
+    #[inline(never)]
+    fn dispatch_screened(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        burst: &mut ArrayVec<P::Buf, BURST>,
+        origin: Origin,
+    ) {
         if self.io.is_tapped() {
             return self.dispatch_tapped(context, side, burst, origin);
         }
         self.process(context, side, burst, origin);
     }
 
+    /// Processes a burst that may contain frames of direct clients.
     pub(crate) fn process(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        burst: &mut ArrayVec<P::Buf, BURST>,
+        origin: Origin,
+    ) {
+        if origin == Origin::Port && !context.tables.direct.is_empty() {
+            self.take_direct(context, side, burst);
+        }
+        if !burst.is_empty() {
+            self.process_tunnels(context, side, burst, origin);
+        }
+    }
+
+    fn process_tunnels(
         &mut self,
         context: &Context<'_>,
         side: Side,

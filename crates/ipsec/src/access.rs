@@ -272,7 +272,8 @@ pub fn is_site((range, width): &RankedRange) -> bool {
 
 /// Returns whether a remote network is at least a /8 or a whole block of private addresses. As a BGP
 /// filter, it does not say which addresses are the partner's.
-fn is_whole_block((range, width): &RankedRange) -> bool {
+#[must_use]
+pub fn is_whole_block((range, width): &RankedRange) -> bool {
     let host_bits = match range.first() {
         IpAddr::V4(address) => match address.octets() {
             [172, 16..=31, ..] => 20,
@@ -544,6 +545,12 @@ impl RuleBook {
     #[must_use]
     pub fn peer_width(&self, address: IpAddr) -> Option<u128> {
         self.remote.at(address).filter(|width| self.enclosed.at(address) != Some(*width))
+    }
+
+    /// Returns whether `address` is in any pool or remote range of a tunnel, however wide.
+    #[must_use]
+    pub fn is_in_remote_range(&self, address: IpAddr) -> bool {
+        self.remote.at(address).is_some()
     }
 
     /// Returns whether `address` is in a pool or remote range that lies wholly behind tunnels. A BGP

@@ -97,6 +97,14 @@ holdfast_packet::counter_enum! {
         ConnectionDisabled, "connection_disabled", "The packet's destination belongs to a disabled connection.";
         PeerNotForwarded, "peer_not_forwarded", "A peer's packet is for a pool or another site, and the peer's connection lacks `forward_to_peers`.";
         NatBypassed, "nat_bypassed", "The packet is for the own address of a peer that has source NAT, and comes from neither a service that the peer may use, the gateway's machine nor a peer with `forward_to_peers`.";
+        DirectClosed, "direct_closed", "The clear packet is for an address of direct clients, but no service admits them to its protocol and port.";
+        DirectSource, "direct_source", "The clear packet's source is not in `direct_from` of its service.";
+        DirectPeerSource, "direct_peer_source", "The clear packet is for a service, but its source belongs to a pool, a site, a connected peer or the cluster itself.";
+        DirectUnsupported, "direct_unsupported", "A direct client's packet is a fragment, has IP options or extension headers, or is for a target that cannot serve direct clients.";
+        DirectNoMapping, "direct_no_mapping", "The packet belongs to a direct client's connection that has no NAT mapping, because the connection has ended, was lost in a failover or never began.";
+        DirectUnconfirmed, "direct_unconfirmed", "The packet does not fit the TCP handshake of a direct client's NAT mapping, or carries data before that handshake is complete.";
+        DirectPortsExhausted, "direct_ports_exhausted", "A direct client's SYN needs a port of `direct_nat`, but the ports, or the share for unfinished handshakes or for this client, are used up.";
+        DirectHoldFull, "direct_hold_full", "Direct clients' frames have filled their share of the queue that holds frames while this member becomes the owner.";
     }
 }
 

@@ -62,6 +62,10 @@ holdfast_packet::counter_enum! {
         ShardForwarded, "shard_forwarded", "ESP and IKE packets that were forwarded to the shard that they belong to.";
         NatMappings, "nat_mappings", "Mappings created for source NAT, NAT delivery and many-to-one map_local.";
         ForwardedToPeers, "forwarded_to_peers", "Decrypted packets that were passed on to another tunnel because their connection has forward_to_peers.";
+        DirectPackets, "direct_packets", "Packets from direct clients that were sent to a target.";
+        DirectFlows, "direct_flows", "New flows of direct clients that were assigned to a target with direct return.";
+        DirectUntracked, "direct_untracked", "Packets from direct clients that were forwarded without a flow table entry, because their share of the table was full.";
+        DirectResets, "direct_resets", "TCP resets that the gateway sent to direct clients.";
     }
 }
 

@@ -4,8 +4,10 @@
 //! with the same functions and in the same order as the packet path, and changes no state.
 
 use crate::control::command::SaInfo;
+use crate::control::direct::DirectAddress;
 use crate::control::tables::{SaRef, TargetDelivery, TargetEntry};
 use crate::nodes::delivery::largest_to;
+use crate::nodes::direct_return::{has_nat, hop_to};
 use crate::nodes::too_big::Tunnel;
 use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
@@ -48,6 +50,11 @@ pub struct Explanation {
     pub is_nat_exempt: bool,
     /// Whether the flow's other end reaches the peer only through a NAT port.
     pub needs_nat_port: bool,
+    /// Whether the flow comes from outside any tunnel to an address of direct clients. Only the fields
+    /// about the service, the target and the sizes are then set.
+    pub is_direct: bool,
+    /// The source address that the target sees, if a direct client's flow is translated.
+    pub direct_nat: Option<Ipv4Addr>,
     /// The largest packet that reaches the target or inside next hop unfragmented, or the reason
     /// why packets from the peer are dropped.
     pub to_target: Result<usize, DropReason>,
@@ -72,6 +79,8 @@ impl Explanation {
         onward: None,
         is_nat_exempt: false,
         needs_nat_port: false,
+        is_direct: false,
+        direct_nat: None,
         to_target: Err(DropReason::NotOwner),
         to_peer: Err(DropReason::NotOwner),
     };
@@ -100,6 +109,11 @@ impl<P: Port> Nodes<P> {
                 self.v6.flows.peek(flow.packed().quick_hash(seed), &flow.packed(), now)
             }
         };
+        if tables.direct.purpose_of(flow.addresses().1) == Some(DirectAddress::Service)
+            && !tables.is_from_peers_address(flow)
+        {
+            return self.explain_direct(context, flow, known);
+        }
         let reply_sa = sa.map(|named| self.nearest(context, named));
         let sa = sa.map(|named| self.decrypted_here(context, named));
         let hash = tables.tunnel.spread.hash(flow, seed, tables.peer_identities());
@@ -129,6 +143,8 @@ impl<P: Port> Nodes<P> {
                 _ => false,
             },
             needs_nat_port: sa.is_some_and(|sa| tables.needs_nat_port(sa.slot, &flow.reversed())),
+            is_direct: false,
+            direct_nat: None,
             via: if is_served || onward.is_some() {
                 None
             } else {
@@ -136,6 +152,44 @@ impl<P: Port> Nodes<P> {
             },
             to_target: self.mtu_to_target(context, flow, sa, target.map(|backend| backend.target)),
             to_peer: self.mtu_to_peer(context, flow, reply_sa),
+        }
+    }
+
+    fn explain_direct(
+        &self,
+        context: &Context<'_>,
+        flow: &Flow,
+        known: Option<FlowInfo>,
+    ) -> Explanation {
+        let tables = context.tables;
+        let admitted = tables.admit_direct(flow);
+        let nat = admitted.ok().and_then(|it| it.nat);
+        let mapped = match (flow, nat.and_then(|address| tables.nat.direct(address))) {
+            (Flow::V4(key), Some(nat)) => nat.target_of(key.packed()),
+            _ => None,
+        };
+        let arrival = Arrival { flow: *flow, opens: !known.is_some_and(|flow| flow.is_open) };
+        let backend = admitted.and_then(|_| {
+            let backend = match mapped {
+                Some(target) => tables.backend_at(flow, *target.ip()),
+                None => tables.choose_direct(known.map(|flow| flow.target), &arrival),
+            };
+            backend.ok_or(DropReason::NoTarget)
+        });
+        let largest = match context.lease.refusal() {
+            Some(reason) => Err(reason),
+            None => backend.and_then(|it| hop_to(&self.io, &it)).map(|hop| hop.largest),
+        };
+
+        Explanation {
+            known,
+            service: backend.ok().map(|it| it.service).or_else(|| tables.service_of(flow)),
+            target: backend.ok().map(|it| it.id),
+            is_direct: true,
+            direct_nat: nat.filter(|_| backend.is_ok_and(|it| has_nat(it.target))),
+            to_target: largest,
+            to_peer: largest,
+            ..Explanation::BLANK
         }
     }
 

@@ -75,7 +75,8 @@ pub(crate) enum Kind {
     /// An IP fragment from the inside port that the receiving worker reassembles for an SA in
     /// transport mode.
     InsideFragment,
-    /// A copy of a target's SYN-ACK, FIN or RST, which the receiving worker only records.
+    /// A copy of a target's SYN-ACK, FIN or RST, which the receiving worker only records, or of an
+    /// ICMP error about a direct client's flow.
     FlowEnd,
 }
 

@@ -189,6 +189,7 @@ impl<P: Port> Nodes<P> {
         }
         if self.handover.held.is_empty() {
             self.parking.reset();
+            self.handover.held.forget_direct();
         }
     }
 
@@ -262,6 +263,31 @@ impl<P: Port> Nodes<P> {
         match self.handover.handover_state {
             HandoverState::Serving => context.drop_packet(reason),
             _ if !is_ours(context, side, buf.bytes()) => context.drop_packet(reason),
+            _ => self.forward_or_hold(context, side, buf),
+        }
+    }
+
+    /// Treats a frame of a direct client's connection like [`Self::without_lease`], but queues it only
+    /// within the share of those clients.
+    pub(crate) fn direct_without_lease(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        buf: P::Buf,
+        reason: DropReason,
+    ) {
+        let Handover { handover_state, held, .. } = &mut self.handover;
+        if *handover_state == HandoverState::Serving {
+            context.drop_packet(reason);
+        } else if held.reserve_direct() {
+            self.forward_or_hold(context, side, buf);
+        } else {
+            context.drop_packet(DropReason::DirectHoldFull);
+        }
+    }
+
+    fn forward_or_hold(&mut self, context: &Context<'_>, side: Side, buf: P::Buf) {
+        match self.handover.handover_state {
             // Forward directly only if nothing is queued, to preserve the order.
             HandoverState::Forwarding { to, .. } if self.handover.held.is_empty() => {
                 self.pass_frame(context, side, buf, to);

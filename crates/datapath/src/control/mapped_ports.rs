@@ -23,7 +23,7 @@ pub struct MappedPort {
 
 impl Tables {
     /// Returns the targets' port for a service port, if the port is mapped.
-    fn served_port(&self, service: IpAddr, port: u16) -> Option<u16> {
+    pub(crate) fn served_port(&self, service: IpAddr, port: u16) -> Option<u16> {
         self.mapped(service, |mapped| mapped.port == port).map(|mapped| mapped.served)
     }
 

@@ -73,7 +73,7 @@ impl Tables {
             Some(shards) if shards.own != 0 && !mutated(Mutation::CommonClaimed) => {
                 shards.own_addresses.contains(&address)
             }
-            _ => self.is_common(address),
+            _ => self.is_common(address) || self.direct.is_outside(address),
         }
     }
 }

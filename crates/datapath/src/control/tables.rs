@@ -3,6 +3,7 @@
 
 use crate::control::access::AccessTable;
 use crate::control::affinity::{Affinity, Identities, PeerIdentity};
+use crate::control::direct::DirectTable;
 use crate::control::host::HostTable;
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
@@ -376,6 +377,8 @@ pub struct Tables {
     /// The load-balanced services that are defined by address, protocol and port. Flows that match
     /// none of them are balanced over `targets`.
     pub services: Services,
+    /// The named services that admit clients outside tunnels.
+    pub direct: DirectTable,
     /// The versions of the parts that workers cache. [`TablesPublisher::publish`] sets them.
     pub versions: Versions,
     /// The known MAC addresses on the outside network.
@@ -435,6 +438,7 @@ impl Tables {
                 mtu: u16::MAX,
             },
             services: Services::default(),
+            direct: DirectTable::default(),
             versions: Versions::default(),
             neighbours: BTreeMap::new(),
             path_mtus: BTreeMap::new(),

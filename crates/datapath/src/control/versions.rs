@@ -57,6 +57,8 @@ pub struct Versions {
     deliveries: u64,
     /// The version of everything that decides where a decrypted packet goes.
     destinations: u32,
+    /// The version of the whole tables, which rises with every publication.
+    everything: u32,
     /// Whether there are service addresses besides the first of each IP version.
     pub(crate) has_more_services: bool,
     /// Whether any target has NAT delivery.
@@ -76,6 +78,7 @@ impl Default for Versions {
             rules: [1; GROUPS],
             deliveries: 1,
             destinations: 1,
+            everything: 1,
             has_more_services: false,
             delivers_by_nat: false,
             translates_replies: false,
@@ -108,6 +111,11 @@ impl Versions {
         self.destinations
     }
 
+    #[inline]
+    pub(crate) const fn of_everything(&self) -> u32 {
+        self.everything
+    }
+
     /// Returns the versions for the tables `new`, which follow `old`.
     pub(crate) fn after(old: &Tables, new: &Tables) -> Self {
         // Every field is named, so that a new one cannot be forgotten here.
@@ -132,6 +140,7 @@ impl Versions {
             targets,
             versions,
             generation: _,
+            direct: _,
             common,
             inside,
             inside_routes,
@@ -193,6 +202,7 @@ impl Versions {
             ),
             deliveries: versions.deliveries + u64::from(!keeps_deliveries),
             destinations: versions.destinations.wrapping_add((!keeps_destinations).into()),
+            everything: versions.everything.wrapping_add(1),
             has_more_services: !new.more_services.is_empty() || !new.services.map.is_empty(),
             delivers_by_nat: new.targets.by_id.values().any(has_nat),
             translates_replies: new.nat.hides_peers() || new.translates_ports(),

@@ -156,6 +156,9 @@ impl<P: Port> Nodes<P> {
         if self.io.is_tapped() || self.handover.handover_state == HandoverState::Serving {
             return;
         }
+        if !context.tables.direct.is_empty() {
+            self.take_direct(context, side, burst);
+        }
         let is_plain = |buf: &&P::Buf| is_tunnel_traffic(side, buf.bytes(), context.tables);
         let count = burst.iter().take_while(is_plain).count();
         if let HandoverState::Forwarding { to, .. } = self.handover.handover_state

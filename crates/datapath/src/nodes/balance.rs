@@ -3,7 +3,7 @@
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
 use crate::control::services::Chosen;
-use crate::control::tables::{Keeps, TargetEntry};
+use crate::control::tables::{Keeps, Tables, TargetEntry};
 use crate::nodes::delivery::use_target_port;
 use crate::nodes::inner::{Connections, Inner, Parts};
 use crate::state::flows::{Closed, Inserted, Role, Syn, TargetNumber};
@@ -26,6 +26,25 @@ pub(super) fn role_of<K: Inner>(flow: &K, connection: &K, packet: &[u8]) -> Role
         Some(flags) if flags & tcp::FLAG_SYN != 0 => Role::Opens,
         Some(flags) => Closed::of(flags, Closed::ByPeer).map_or(Role::Continues, Role::Closes),
         None => Role::Continues,
+    }
+}
+
+impl Tables {
+    /// Returns the backend for a packet that was to go to `backend`, but whose flow got no entry.
+    ///
+    /// Later segments will be treated as a connection from before a failover, so the SYN must go to
+    /// the same target, but never to a target of another service. If that target accepts no new
+    /// flows, the client has to repeat the SYN until there is room.
+    #[inline]
+    pub(super) fn untracked<'a>(
+        &'a self,
+        backend: Chosen<'a>,
+        arrival: Arrival,
+        role: Role,
+    ) -> Option<Chosen<'a>> {
+        let later = Arrival { opens: arrival.flow.protocol() != ipv4::PROTOCOL_TCP, ..arrival };
+        let later = self.choose(None, &later).filter(|it| it.service == backend.service);
+        later.or(Some(backend)).filter(|it| role != Role::Opens || self.accepts_new_flows(it))
     }
 }
 
@@ -179,12 +198,7 @@ impl<P: Port> Nodes<P> {
             return Some(backend);
         }
         counters.add(Metric::Untracked, 1);
-        // Later segments will be treated as a connection from before a failover, so the SYN must go
-        // to the same target, but never to a target of another service. If that target accepts no
-        // new flows, the peer has to repeat the SYN until there is room.
-        let later = Arrival { opens: !is_tcp, ..arrival };
-        let later = tables.choose(None, &later).filter(|it| it.service == backend.service);
-        later.or(Some(backend)).filter(|it| role != Role::Opens || tables.accepts_new_flows(it))
+        tables.untracked(backend, arrival, role)
     }
 
     /// Stores and counts a flow that is new to this worker. Returns false if there is no room.

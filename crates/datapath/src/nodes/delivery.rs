@@ -7,13 +7,14 @@
 use crate::control::counters::Metric;
 use crate::control::tables::{Keeps, Tables, TargetDelivery, TargetEntry};
 use crate::nat::Found;
+use crate::nodes::direct::Hop;
 use crate::nodes::distribute::Passed;
 use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, OPENS_OR_CLOSES, Parts};
 use crate::nodes::io::Io;
 use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
-use crate::state::mark::{Marker, mark_overhead};
+use crate::state::mark::{MARK_OVERHEAD, MARK_OVERHEAD_V6, Marker, mark_overhead};
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ethernet::{self, HEADER_LEN};
@@ -207,6 +208,26 @@ impl Rewrites {
     #[inline(always)]
     pub(crate) fn has_nat(&self, number: TargetNumber, protocol: u8) -> bool {
         self.get(number).and_then(|it| it.nat).is_some_and(|(_, keeps)| keeps.includes(protocol))
+    }
+
+    /// Returns the neighbour for a direct client's segments, if the backend has direct return and
+    /// keeps its connections.
+    #[inline(always)]
+    pub(super) fn direct_hop(&self, number: TargetNumber) -> Option<Hop> {
+        let rewrite = self.get(number).filter(|it| it.keeps.includes(ipv4::PROTOCOL_TCP))?;
+        if rewrite.port.is_some() || rewrite.is_local {
+            return None;
+        }
+
+        // These packets are never marked, so they may use the room of the GUE headers.
+        let link = ethernet::View::parse(&rewrite.link).ok()?;
+        let spared = match (rewrite.is_marked, link.ether_type()) {
+            (false, _) => 0,
+            (true, ethernet::TYPE_IPV6) => MARK_OVERHEAD_V6,
+            (true, _) => MARK_OVERHEAD,
+        };
+        let largest = usize::from(rewrite.largest) + spared;
+        Some(Hop { side: Side::Inside, mac: link.destination(), largest })
     }
 
     #[cold]

@@ -126,13 +126,16 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Records a target's segment of which another worker has sent a copy.
+    /// Handles another worker's copy of a target's segment, or of an error about a direct client's flow.
     #[cold]
     pub(crate) fn receive_flow_end(&mut self, context: &Context<'_>, frame: &P::Buf) {
         if let Some((flow, flags)) = flow_of::<PackedFlow>(context, packet_in(frame)) {
             self.note_or_adopt(context, frame, &flow, flags);
         } else if let Some((flow, flags)) = flow_of::<PackedFlowV6>(context, packet_in(frame)) {
             self.note_or_adopt(context, frame, &flow, flags);
+        } else if !context.tables.direct.is_empty() {
+            self.receive_direct_error::<PackedFlow>(context, frame);
+            self.receive_direct_error::<PackedFlowV6>(context, frame);
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) enum IcmpErrorKind {
 
 impl IcmpErrorKind {
     /// Returns the counter of the errors of this kind that were sent.
-    const fn metric(self) -> Metric {
+    pub(super) const fn metric(self) -> Metric {
         match self {
             Self::TooBig(_) => Metric::TooBigReported,
             Self::Expired => Metric::TimeExceededReported,
@@ -212,7 +212,7 @@ impl<P: Port> Nodes<P> {
 
     /// Builds the ICMP error about `packet`, as a frame that leaves on `side` for the given MAC
     /// address.
-    fn error(
+    pub(super) fn error(
         &mut self,
         context: &Context<'_>,
         side: Side,

@@ -9,6 +9,7 @@ use crate::nodes::fragmentation::FragmentDestination;
 use crate::nodes::fragments::FragmentTable;
 use crate::nodes::io::Io;
 use crate::nodes::outer::{FLOW_LABEL_BITS, TosAndDf};
+use crate::state::admissions::Admissions;
 use crate::state::allowed::AllowedCache;
 use crate::state::destinations::Destinations;
 use crate::state::flows::FlowTable;
@@ -16,8 +17,8 @@ use crate::state::key::Key;
 use crate::worker::{Nodes, Origin};
 use holdfast_ipsec::{AddressRange, DropReason, InboundSa, PacketLayout, PlainPacket, Spd};
 use holdfast_packet::{
-    FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, PacketBuf, Port, ethernet, ipv4, ipv6,
-    tcp,
+    FastPathHeader, FastPathHeaderV6, FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6,
+    PacketBuf, Port, ethernet, ipv4, ipv6, tcp,
 };
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -40,6 +41,7 @@ pub(crate) struct Connections<B, K: Key> {
     pub(crate) overflows: RateLimit,
     pub(crate) allowed: AllowedCache<K>,
     pub(crate) destinations: Destinations<K>,
+    pub(crate) admissions: Admissions<K>,
 }
 
 impl<B, K: Key> Connections<B, K> {
@@ -53,6 +55,7 @@ impl<B, K: Key> Connections<B, K> {
             overflows: RateLimit::default(),
             allowed: AllowedCache::new(flows),
             destinations: Destinations::new(flows),
+            admissions: Admissions::new(flows),
         }
     }
 }
@@ -146,6 +149,9 @@ pub(crate) trait Inner: Key {
     fn may_be_fragmented(packet: &[u8]) -> bool;
     /// Parses an inner (cleartext) IP packet into its flow key and its [`InnerPacket`] metadata.
     fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason>;
+    /// Returns the flow, the length and the TTL or hop limit of a valid TCP or UDP packet that qualifies
+    /// for the fast path.
+    fn parse_plain(packet: &[u8]) -> Option<(Self, u16, u8)>;
     /// Returns the key of a fragment's datagram and, for the first fragment, its connection.
     /// Returns `None` if the packet is malformed or a first fragment is too short to hold the
     /// ports.
@@ -279,6 +285,12 @@ impl Inner for PackedFlow {
     fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
         let packet = ipv4::View::parse(packet).map_err(|_| DropReason::Ipv4Malformed)?;
         InnerPacket::of(&packet)
+    }
+
+    #[inline(always)]
+    fn parse_plain(packet: &[u8]) -> Option<(Self, u16, u8)> {
+        let header = FastPathHeader::parse(packet)?;
+        Some((header.flow()?, header.len, header.ttl))
     }
 
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)> {
@@ -421,6 +433,11 @@ impl Inner for PackedFlowV6 {
     fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
         let packet = ipv6::View::parse(packet).map_err(|_| DropReason::Ipv6Malformed)?;
         InnerPacket::of_v6(&packet)
+    }
+
+    #[inline(always)]
+    fn parse_plain(packet: &[u8]) -> Option<(Self, u16, u8)> {
+        FastPathHeaderV6::parse(packet).map(|it| (it.flow, it.len, it.hop_limit))
     }
 
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)> {

@@ -23,15 +23,17 @@
 //! with a bare ACK. That is not safe for others: Linux does not apply destination NAT to a segment
 //! outside the window, so a container's host answers with a reset although the connection is open.
 
+use crate::control::counters::Metric;
 use crate::control::lease::LeaseState;
 use crate::control::tables::{Keeps, TargetDelivery, TargetEntry};
 use crate::nodes::delivery::{link, put_link, use_target_port};
+use crate::nodes::direct::{DirectFrame, Hop};
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::state::flows::{Closed, FlowInfo};
 use crate::worker::{Context, Nodes, Origin};
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_RST, FLAG_SYN};
-use holdfast_packet::{Flow, PacketBuf, Port, Side, ethernet, ipv4};
+use holdfast_packet::{Flow, MacAddr, PacketBuf, Port, Side, ethernet, ipv4};
 
 /// A backend's target, and the port to which its service translates.
 type Destination<'a> = (&'a TargetEntry, Option<u16>);
@@ -97,6 +99,48 @@ impl<P: Port> Nodes<P> {
         let Some((_, header)) = resettable::<K>(packet) else { return };
         let segment = reset(flow.reversed().into_flow(), header.acknowledgement());
         self.send_segment_to_peer::<K>(context, &segment);
+    }
+
+    /// Answers a direct client's segment with a reset. If there is a `target`, it gets its two resets
+    /// in the flow that it knows. Returns false if the segment is not one that a reset may answer.
+    #[cold]
+    pub(super) fn reset_direct<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        frame: &DirectFrame<P::Buf>,
+        target: Option<(Hop, Flow)>,
+    ) -> bool {
+        let Some((own, header)) = resettable::<K>(frame.packet()) else { return false };
+        let answer = reset(own.reversed().into_flow(), header.acknowledgement());
+        self.send_segment(context, (frame.side, frame.sender()), &answer);
+        context.counters.add(Metric::DirectResets, 1);
+
+        if let Some((hop, flow)) = target {
+            for sequence in [header.sequence(), header.sequence().wrapping_add(1)] {
+                self.send_segment(context, (hop.side, hop.mac), &reset(flow, sequence));
+            }
+        }
+        true
+    }
+
+    /// Sends a segment in clear to a neighbour.
+    pub(super) fn send_segment(
+        &mut self,
+        context: &Context<'_>,
+        (side, destination): (Side, MacAddr),
+        segment: &EmptySegment,
+    ) {
+        let Some(mut buf) = self.build_segment(segment) else { return };
+        let ether_type = match segment.flow {
+            Flow::V4(_) => ethernet::TYPE_IPV4,
+            Flow::V6(_) => ethernet::TYPE_IPV6,
+        };
+        let header =
+            ethernet::Repr { destination, source: context.tables.own_mac(side), ether_type };
+        match put_link(&mut buf, &header.bytes()) {
+            Ok(()) => self.io.send(side, buf),
+            Err(reason) => context.drop_packet(reason),
+        }
     }
 
     /// Probes idle TCP connections.

@@ -14,6 +14,7 @@
 //! both lines can nearly always be prefetched together.
 
 mod closing;
+mod direct;
 mod eviction;
 mod reopening;
 mod syns;
@@ -23,6 +24,7 @@ pub(crate) use syns::Syn;
 
 use crate::state::key::Key;
 use closing::Closing;
+use direct::DIRECT;
 use eviction::{EvictionCandidate, EvictionCost, Shares};
 use holdfast_packet::{Flow, Nanos, PackedFlow, ipv4};
 use reopening::{REOPENINGS, Reopening, UNDECIDED};
@@ -262,6 +264,8 @@ pub struct FlowInfo {
     pub timeout_ms: u64,
     /// Whether the worker has not seen the SYN of this TCP connection, and may have missed a FIN too.
     pub is_inherited: bool,
+    /// Whether the flow comes from a direct client instead of a peer.
+    pub is_direct: bool,
 }
 
 /// The outcome of [`FlowTable::insert`]: whether the new flow was stored, and what was evicted for
@@ -390,6 +394,7 @@ impl<K: Key> FlowTable<K> {
             is_open: open_for.is_some(),
             timeout_ms: open_for.map_or(0, milliseconds),
             is_inherited: set.is_tcp(way) && *self.details.get(at)?.syns.get(way)? == LastSyn::NONE,
+            is_direct: *self.details.get(at)?.peers.get(way)? == DIRECT,
         })
     }
 
@@ -424,8 +429,7 @@ impl<K: Key> FlowTable<K> {
     ) -> Inserted {
         let number = self.number_of(target);
         let (at, tag) = (self.index(hash), tag_of(hash));
-        let (Some(set), Some(Details { peers, syns })) =
-            (self.sets.get_mut(at), self.details.get_mut(at))
+        let (Some(set), Some(Details { peers, .. })) = (self.sets.get(at), self.details.get(at))
         else {
             return Inserted::Refused;
         };
@@ -439,10 +443,34 @@ impl<K: Key> FlowTable<K> {
                 idle: set.idle(way, now),
             });
             match self.shares.victim(&residents, peer, role) {
-                Some((way, EvictionCost::Established)) => (way, Inserted::EvictedEstablished),
+                // A report that peers lack room must not depend on what strangers send.
+                Some((way, EvictionCost::Established)) if peers.get(way) != Some(&DIRECT) => {
+                    (way, Inserted::EvictedEstablished)
+                }
                 Some((way, _)) => (way, Inserted::Evicted),
                 None => return Inserted::Refused,
             }
+        };
+        self.store(key, (hash, way), peer, role, number, now);
+        inserted
+    }
+
+    /// Writes a new flow to the slot `way` of its set.
+    #[inline(always)]
+    fn store(
+        &mut self,
+        key: &K,
+        (hash, way): (u64, usize),
+        peer: u32,
+        role: Role,
+        number: u16,
+        now: Nanos,
+    ) {
+        let (at, tag) = (self.index(hash), tag_of(hash));
+        let (Some(set), Some(Details { peers, syns })) =
+            (self.sets.get_mut(at), self.details.get_mut(at))
+        else {
+            return;
         };
         if let (
             Some(old_tag),
@@ -478,7 +506,6 @@ impl<K: Key> FlowTable<K> {
             };
             (*old_tag, *old_peer, *target, *words) = (tag, peer, number, key.words());
         }
-        inserted
     }
 
     /// Assigns a flow that is in the flow table to another target (backend).
@@ -517,14 +544,21 @@ impl<K: Key> FlowTable<K> {
             let Some(set) = self.sets.get_mut(at) else { continue };
             if let Some((number, slot)) = number.zip(set.targets.get_mut(way)) {
                 *slot = number;
-            } else if let Some(tag) = set.tags.get_mut(way)
-                && let Some(peer) = self.details.get(at).and_then(|it| it.peers.get(way))
-            {
-                *tag = 0;
-                self.shares.release(*peer);
+            } else {
+                self.vacate(at, way);
             }
         }
         next < self.sets.len()
+    }
+
+    /// Frees a slot that holds a flow.
+    fn vacate(&mut self, at: usize, way: usize) {
+        if let Some(tag) = self.sets.get_mut(at).and_then(|set| set.tags.get_mut(way))
+            && let Some(peer) = self.details.get(at).and_then(|it| it.peers.get(way))
+        {
+            *tag = 0;
+            self.shares.release(*peer);
+        }
     }
 
     /// Records a FIN or RST from either side. Returns whether the flow is in the flow table.

@@ -7,6 +7,9 @@ use holdfast_crypto::prefetch_near;
 use holdfast_packet::{BURST, Nanos, PacketBuf, Side};
 use std::collections::VecDeque;
 
+/// The inverse of the share of the queue that the frames of direct clients may take.
+const DIRECT_SHARE: usize = 4;
+
 #[derive(Debug)]
 struct Frame<B> {
     side: Side,
@@ -21,6 +24,9 @@ pub(crate) struct HeldFrames<B> {
     /// The number of buffers that frames queued during a switchover may not use, so that they
     /// remain for packets that wait at the gate.
     spared: usize,
+    /// An upper bound on the number of direct clients' frames. An exact count would cost every frame.
+    direct: usize,
+    direct_max: usize,
 }
 
 impl<B> HeldFrames<B> {
@@ -30,7 +36,8 @@ impl<B> HeldFrames<B> {
     /// the gate.
     pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         let most = (buffers - buffers / 5).max(budget.div_ceil(2));
-        Self { arrived: VecDeque::with_capacity(most), spared: budget - most }
+        let arrived = VecDeque::with_capacity(most);
+        Self { arrived, spared: budget - most, direct: 0, direct_max: most / DIRECT_SHARE }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -51,6 +58,19 @@ impl<B> HeldFrames<B> {
     /// buffers for waiting packets are left.
     pub(crate) fn room(&self, free: usize) -> usize {
         free.saturating_sub(self.spared)
+    }
+
+    /// Counts a frame of a direct client, and returns false if their share of the queue is full.
+    pub(crate) fn reserve_direct(&mut self) -> bool {
+        self.direct = self.direct.min(self.len());
+        let has_room = self.direct < self.direct_max;
+        self.direct += usize::from(has_room);
+        has_room
+    }
+
+    /// Renews the share of the direct clients. Call this when the queue is empty.
+    pub(crate) const fn forget_direct(&mut self) {
+        self.direct = 0;
     }
 
     /// Pre-faults the memory for the frames queued during a change of owner; see [`prefault`].

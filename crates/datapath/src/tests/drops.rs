@@ -25,6 +25,15 @@ const NOT_HERE: &[DropReason] = &[
     DropReason::NatBypassed,        // needs source NAT: in `nat_bypass`
     DropReason::ConnectionDisabled, // needs a disabled connection: in `hub`
     DropReason::LinkUnsupported,    // needs a route-based tunnel: in `links`
+    // These need a service with direct clients: in `direct` and `direct_nat`.
+    DropReason::DirectClosed,
+    DropReason::DirectSource,
+    DropReason::DirectPeerSource,
+    DropReason::DirectUnsupported,
+    DropReason::DirectNoMapping,
+    DropReason::DirectUnconfirmed,
+    DropReason::DirectPortsExhausted,
+    DropReason::DirectHoldFull,
 ];
 
 type Scenario = (DropReason, fn(&mut Bench));

@@ -125,7 +125,7 @@ impl Bench {
     }
 }
 
-fn flows(bench: &mut Bench) -> Vec<FlowInfo> {
+pub(super) fn flows(bench: &mut Bench) -> Vec<FlowInfo> {
     let (mut listed, mut from) = (Vec::new(), Some(0));
     while let Some(place) = from.take() {
         bench.command(WorkerCommand::list_flows(7, place));

@@ -39,7 +39,7 @@ fn flow(kind: Kind, dst_port: u16) -> Flow {
     Flow::V4(FlowKey { src: CLIENT, dst: COMMON, protocol, src_port, dst_port })
 }
 
-fn set_backends(bench: &mut Bench, states: [(u32, Keeps); 2]) {
+pub(super) fn set_backends(bench: &mut Bench, states: [(u32, Keeps); 2]) {
     let backends = Arc::make_mut(&mut Arc::make_mut(&mut bench.tables.services.backends)[0]);
     for (backend, state) in backends.iter_mut().zip(states) {
         (backend.weight, backend.keeps) = state;
@@ -66,13 +66,13 @@ fn serving(kind: Kind) -> Bench {
     bench
 }
 
-fn bytes(segment: EmptySegment) -> Vec<u8> {
+pub(super) fn bytes(segment: EmptySegment) -> Vec<u8> {
     let mut packet = vec![0; segment.buffer_len()];
     segment.emit(&mut packet).unwrap();
     packet
 }
 
-fn parse(packet: &[u8]) -> EmptySegment {
+pub(super) fn parse(packet: &[u8]) -> EmptySegment {
     let (flow, header_len) = match FlowKey::parse(packet) {
         Some(key) => (Flow::V4(key), ipv4::HEADER_LEN),
         None => (Flow::V6(FlowKeyV6::parse(packet).unwrap()), ipv6::HEADER_LEN),
@@ -113,6 +113,7 @@ fn probe(bench: &mut Bench, key: Flow, is_brief: bool) -> Sent {
         is_open: true,
         timeout_ms: 0,
         is_inherited: true,
+        is_direct: false,
     };
     bench.command(WorkerCommand::ProbeFlows([info].into()));
     bench.poll();

@@ -1,6 +1,6 @@
 //! The choice of the flow to evict when a set of the flow table is full.
 //!
-//! 1. Brief flows go first, whichever peer they belong to.
+//! 1. Brief flows go first, whichever peer they belong to, and then the flows of direct clients.
 //! 2. Otherwise a stream goes: one of the same peer, or of a peer that holds more than an equal
 //!    share of the table and more than twice as many slots as the newcomer's peer.
 //! 3. Otherwise an established connection replaces another one of the same peer. It replaces one of
@@ -8,7 +8,7 @@
 //!    keep all others out by filling it first.
 //! 4. Otherwise the new flow is forwarded without being remembered.
 
-use super::{Role, WAYS};
+use super::{DIRECT, Role, WAYS};
 use std::cmp::Reverse;
 
 /// The loss that evicting a flow causes, from least to most.
@@ -86,6 +86,11 @@ impl Shares {
         let all = || residents.iter().enumerate();
         let brief = all().filter(|(_, flow)| flow.eviction_cost == EvictionCost::Brief);
         let victim = brief.max_by_key(|(_, flow)| flow.idle).or_else(|| {
+            let direct = all().filter(|(_, flow)| flow.peer == DIRECT);
+            if let Some(victim) = direct.max_by_key(|(_, flow)| flow.idle) {
+                return Some(victim);
+            }
+
             let own = self.held(peer);
             let equal_share = self.slots / (self.peers + usize::from(own == 0)).max(1);
             let may_evict = |flow: &EvictionCandidate| {
