@@ -206,6 +206,10 @@ pub enum Mutation {
     MigrationKeepsKeys,
     /// A patch leaves the state of its IKE SA as it was last recorded in full.
     IkePatchIgnored,
+    /// Any segment of the server reaches a direct client during its handshake (`holdfast_datapath`).
+    DirectHandshakeUnchecked,
+    /// A new owner keeps the direct clients' NAT mappings although their ports may have been reused.
+    OutdatedDirectMappingsKept,
 }
 
 impl Mutation {

@@ -137,8 +137,7 @@ pub use control::versions::Versions;
 pub use holdfast_ipsec::DropReason;
 pub use nat::{
     DIRECT_REST_S, DeliveredFlow, DirectHandshake, DirectLink, DirectNat, DirectUsage,
-    NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage,
-    SkippedPorts,
+    NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage, SkippedPorts,
 };
 pub use sharing::{CipherGroup, CipherJob};
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};

@@ -18,13 +18,17 @@
 //!
 //! Mapping and filtering are endpoint-independent, so that peer-to-peer applications work and a
 //! mapping has a fixed size. The exception is NAT delivery, where only the target may answer.
+//!
+//! Clients outside tunnels are not trusted with such mappings; `direct` has stricter ones for them.
 
 mod address;
 mod block;
 mod bypass;
 mod delivered;
+mod direct;
 mod from_inside;
 mod from_peer;
+mod index;
 mod many_to_one;
 mod mapping;
 mod ports;
@@ -37,6 +41,8 @@ mod tests;
 
 pub use block::{NAT_BLOCK_PORTS, NatBlock};
 pub use delivered::DeliveredFlow;
+pub use direct::{DIRECT_REST_S, DirectHandshake, DirectLink, DirectNat, DirectUsage};
+pub(crate) use direct::{DirectMapping, DirectRefusal};
 pub(crate) use from_inside::{Replies, Reply};
 pub(crate) use from_peer::{Hidden, RequestId, Requests};
 pub(crate) use many_to_one::SharedFragment;

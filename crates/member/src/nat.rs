@@ -8,9 +8,12 @@
 //!
 //! Safety rests on the log alone: a port belongs to one peer. Mappings only say which of that peer's
 //! endpoints uses the port, so a lost mapping ends a flow, but never misdirects it to another peer.
+//!
+//! The ports of direct clients are not in the log. `inheritance` keeps their mappings safe.
 
 mod allocation;
 mod granting;
+mod inheritance;
 pub(crate) mod replication;
 mod saving;
 pub(crate) mod sites;
@@ -22,7 +25,7 @@ use crate::member::Member;
 use crate::replacement::Subscriber;
 use granting::Granting;
 use holdfast_api::Problem;
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, Owner};
 use holdfast_datapath::NatCursor;
 use holdfast_packet::Nanos;
 use replication::{Receiver, Sender};
@@ -39,12 +42,16 @@ const BUSY_STEP_MS: u64 = 1;
 /// The time in which all mappings are checked for their idle timeouts.
 pub(crate) const EXPIRY_PASS_MS: u64 = 5_000;
 
+/// The same time for direct clients. It is shorter, because forged handshakes must end soon.
+const DIRECT_EXPIRY_PASS_MS: u64 = 1_000;
+
 /// The owner's NAT work, which ends with its ownership.
 #[derive(Debug)]
 struct Serving {
     granting: Granting,
     sender: Sender,
     expiry: NatCursor,
+    direct_expiry: NatCursor,
     next_upkeep: Nanos,
     next_batch: Nanos,
 }
@@ -58,14 +65,21 @@ pub(crate) struct Nat {
 
 impl Nat {
     /// Starts the owner's work with all mappings that this member has received.
-    pub(crate) fn begin_ownership(&mut self, cx: &mut Context, keeper: &mut NatKeeper, now: Nanos) {
+    pub(crate) fn begin_ownership(
+        &mut self,
+        cx: &mut Context,
+        keeper: &mut NatKeeper,
+        previous: Option<Owner>,
+        now: Nanos,
+    ) {
         keeper.review_rest(cx.replica.state());
-        self.receiver.finish(cx, keeper);
+        self.receiver.finish(cx, keeper, previous, now);
         keeper.record_activity(true);
         self.serving = Some(Serving {
             granting: Granting::new(now),
-            sender: Sender::new(saving::Saver::begin(cx, keeper)),
+            sender: Sender::new(saving::Saver::begin(cx, keeper), keeper),
             expiry: NatCursor::default(),
+            direct_expiry: NatCursor::default(),
             next_upkeep: now.plus_ms(STEP_MS),
             next_batch: now,
         });
@@ -114,7 +128,7 @@ impl Nat {
     /// Returns when the owner next has NAT work to do.
     pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
         let serving = self.serving.as_ref()?;
-        let has_ports = cx.replica.state().nat().blocks() > 0;
+        let has_ports = cx.replica.state().nat().blocks() > 0 || serving.sender.has_direct();
         let step = has_ports.then_some(serving.next_upkeep.min(serving.next_batch));
         step.into_iter().chain(serving.granting.due(cx)).min()
     }
@@ -143,7 +157,8 @@ impl Member {
     pub(crate) fn advance_nat(&mut self, now: Nanos) {
         let Self { cx, ike, tables, nat, settings, succession, .. } = self;
         let keeper = &mut tables.nat;
-        let Some(serving) = &mut nat.serving else { return nat.receiver.apply(cx, keeper) };
+        let Some(serving) = &mut nat.serving else { return nat.receiver.apply(cx, keeper, now) };
+        serving.sender.follow(cx, keeper);
         serving.granting.observe(cx.replica.state(), keeper, now);
         if serving.next_upkeep <= now {
             serving.next_upkeep = now.plus_ms(STEP_MS);
@@ -151,6 +166,8 @@ impl Member {
             // Mappings look idle to a member that carries no traffic.
             if cx.is_active_owner(now) {
                 keeper.table().expire(&mut serving.expiry, now, blocks);
+                let steps = (DIRECT_EXPIRY_PASS_MS / STEP_MS) as usize;
+                keeper.table().expire_direct(&mut serving.direct_expiry, now, steps);
             }
             // An outdated configuration would retire the ports of a new address.
             if settings.used() >= cx.replica.state().settings().generation() {

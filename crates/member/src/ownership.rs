@@ -240,7 +240,7 @@ impl Member {
             weights,
             inherited,
         );
-        self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, now);
+        self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, previous, now);
         self.cx.restart.begin_ownership(owner, &resumption.marks);
         self.sas.resume(&mut self.cx, resumption);
         self.publish(now);

@@ -22,6 +22,8 @@ pub enum Mutation {
     CommonClaimed,
     /// An injected bug: one host's refused connections can keep all NAT ports of its site.
     RefusedMappingsKeepPorts,
+    /// An injected bug: any segment of the server reaches a direct client during its handshake.
+    DirectHandshakeUnchecked,
 }
 
 /// Returns whether the injected bug `mutation` is enabled on this thread.

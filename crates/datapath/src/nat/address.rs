@@ -1,10 +1,11 @@
 //! The blocks and mappings of one NAT address.
 //!
 //! A reply finds its mapping directly by its port. A packet from the inner endpoint finds the port
-//! in a hash index, whose entries are only hints: each is verified against the mapping itself.
+//! in an [`Index`].
 
 use crate::control::mutation::{Mutation, mutated};
 use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, ones};
+use crate::nat::index::{Index, zeros};
 use crate::nat::mapping::{Endpoint, Key, Others, Protocol, Purpose, State};
 use crate::nat::skipped::SkippedPorts;
 use crate::nat::table::{HOST_PORTS_PER_FREE_PORT, NatUsage};
@@ -16,16 +17,11 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 pub(super) const BLOCKS: usize = (1 << u16::BITS) / PORTS;
-/// The size of the index. It is half full when every TCP and UDP port is in use.
-const HINTS: usize = 1 << 18;
-/// The number of consecutive index entries in which a mapping may be. A search does not stop at an
-/// empty entry, so removal needs no tombstones.
-const PROBES_MAX: usize = 64;
 /// The maximum number of attempts to change a state that other threads change at the same time.
-const UPDATES_MAX: usize = 4;
+pub(super) const UPDATES_MAX: usize = 4;
 /// The number of counters for the hosts' mappings. Two hosts rarely share a counter, which matters
 /// only while their sites are almost out of ports.
-const HOST_COUNTERS: usize = 1 << 14;
+pub(super) const HOST_COUNTERS: usize = 1 << 14;
 
 /// A block's holder and its mappings.
 type Assigned = (u64, Arc<Block>);
@@ -42,8 +38,7 @@ struct Holding {
 pub(super) struct Address {
     pub(super) address: Ipv4Addr,
     pub(super) seed: u64,
-    /// The index. An entry has 16 bits of a key's hash above its port, or is zero.
-    hints: Arc<[AtomicU32; HINTS + PROBES_MAX]>,
+    pub(super) index: Index,
     blocks: Arc<[Option<Assigned>; BLOCKS]>,
     holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
     /// The number of mappings for each hash of a holder, a protocol and an inner address.
@@ -53,23 +48,12 @@ pub(super) struct Address {
     pub(super) changed: Arc<[AtomicU64; BLOCKS / u64::BITS as usize]>,
 }
 
-#[inline(always)]
-const fn tag(hash: u64) -> u32 {
-    (hash >> 48) as u32 | 1
-}
-
-/// Allocates an array that is too large for the stack.
-fn zeros<const LEN: usize>() -> Arc<[AtomicU32; LEN]> {
-    let words: Arc<[_]> = (0..LEN).map(|_| AtomicU32::new(0)).collect();
-    words.try_into().unwrap_or_else(|_| unreachable!())
-}
-
 impl Address {
     pub(super) fn new(address: Ipv4Addr, seed: u64, skipped: Arc<SkippedPorts>) -> Self {
         Self {
             address,
             seed,
-            hints: zeros(),
+            index: Index::new(),
             blocks: Arc::new([const { None }; BLOCKS]),
             holdings: Arc::default(),
             hosts: zeros(),
@@ -184,28 +168,8 @@ impl Address {
         self.selected(first, |ports| ports.taken.load(Acquire))
     }
 
-    #[inline(always)]
-    fn hints(&self, hash: u64) -> &[AtomicU32] {
-        let start = hash as usize % HINTS;
-        self.hints.get(start..start + PROBES_MAX).unwrap_or_default()
-    }
-
-    #[inline(always)]
-    pub(super) fn prefetch_hints(&self, hash: u64) {
-        if let Some(first) = self.hints.get(hash as usize % HINTS) {
-            holdfast_crypto::prefetch_near(first, 1);
-        }
-    }
-
-    /// Returns the ports that the index suggests for a key's hash.
-    #[inline(always)]
-    pub(super) fn candidates(&self, hash: u64) -> impl Iterator<Item = u16> {
-        let hints = self.hints(hash).iter().map(|hint| hint.load(Acquire));
-        hints.filter(move |hint| hint >> 16 == tag(hash)).map(|hint| hint as u16)
-    }
-
     pub(super) fn find(&self, key: &Key) -> Option<Mapped<'_>> {
-        let mut ports = self.candidates(key.hash(self.seed));
+        let mut ports = self.index.candidates(key.hash(self.seed));
         ports.find_map(|port| self.port(key.protocol, port).filter(|it| it.has_key(key)))
     }
 
@@ -413,14 +377,7 @@ impl<'a> Mapped<'a> {
     fn set_indexed(self, state: State, is_indexed: bool) {
         let Self { holder, protocol, address, .. } = self;
         let key = Key { holder, protocol, state: state.without_flags(), remote: self.remote() };
-        let hash = key.hash(address.seed);
-        let own = tag(hash) << 16 | u32::from(self.port);
-        let (old, new) = if is_indexed { (0, own) } else { (own, 0) };
-        for hint in address.hints(hash).iter().filter(|hint| hint.load(Relaxed) == old) {
-            if hint.compare_exchange(old, new, AcqRel, Relaxed).is_ok() {
-                return;
-            }
-        }
+        address.index.set(key.hash(address.seed), self.port, is_indexed);
     }
 
     /// Writes a mapping into a port that this thread has taken.
@@ -465,12 +422,16 @@ impl<'a> Mapped<'a> {
         state.timeout_s(others, self.protocol, self.remote(), is_scarce)
     }
 
-    /// Returns whether the remote endpoint may still be serving the mapping's flow.
-    pub(super) fn is_open(self, now_s: u32) -> bool {
+    /// Returns the time for which the controller has found the mapping idle.
+    pub(super) fn idle_s(self, now_s: u32) -> u32 {
         let state = self.state();
         let active_at = self.ports().active_at[self.offset()].load(Relaxed);
-        let idle_s = if state == state.idle() { now_s.saturating_sub(active_at) } else { 0 };
+        if state == state.idle() { now_s.saturating_sub(active_at) } else { 0 }
+    }
 
+    /// Returns whether the remote endpoint may still be serving the mapping's flow.
+    pub(super) fn is_open(self, now_s: u32) -> bool {
+        let (state, idle_s) = (self.state(), self.idle_s(now_s));
         state != State::FREE && (self.protocol != Protocol::Tcp || state.is_open(idle_s))
     }
 

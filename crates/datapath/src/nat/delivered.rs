@@ -13,10 +13,14 @@ use std::net::Ipv4Addr;
 /// An open TCP or UDP flow to a target with NAT delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveredFlow {
-    /// The flow, in the direction from the peer to the service.
+    /// The flow, in the direction from the peer or direct client to the service.
     pub flow: Flow,
     /// The target's address.
     pub target: Ipv4Addr,
+    /// Whether the flow comes from a direct client.
+    pub is_direct: bool,
+    /// The time for which the controller has found the flow idle, in whole seconds.
+    pub idle_ms: u64,
 }
 
 impl NatTable {
@@ -31,17 +35,23 @@ impl NatTable {
         inherited: Nanos,
     ) -> impl Iterator<Item = DeliveredFlow> {
         let [now_s, inherited_s] = [now, inherited].map(|time| (time.ms() / 1_000) as u32);
-        self.mappings(block).filter_map(move |mapped| {
+        let of_peers = self.mappings(block).filter_map(move |mapped| {
             let state = mapped.state();
             if !state.is_for(Purpose::Target) || mapped.protocol == Protocol::Icmp {
                 return None;
             }
 
             let flow = state.inner().flow_to(mapped.remote(), mapped.protocol.number());
-            let delivered = DeliveredFlow { flow: Flow::V4(flow.key()), target: mapped.target() };
+            let delivered = DeliveredFlow {
+                flow: Flow::V4(flow.key()),
+                target: mapped.target(),
+                is_direct: false,
+                idle_ms: u64::from(mapped.idle_s(now_s)) * 1_000,
+            };
             let is_in_doubt = !mapped.was_active_after(inherited_s) && state.is_open(0);
             (mapped.is_open(now_s) || is_in_doubt).then_some(delivered)
-        })
+        });
+        of_peers.chain(self.delivered_direct(block, now_s))
     }
 }
 

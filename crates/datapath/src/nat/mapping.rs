@@ -16,7 +16,7 @@ const DNS_PORT: u16 = 53;
 /// The idle timeout of ICMP echo mappings (RFC 5508, REQ-2).
 const ICMP_IDLE_S: u32 = 60;
 /// The idle timeouts of established and of unanswered TCP connections (RFC 5382, REQ-5).
-const ESTABLISHED_IDLE_S: u32 = 7_440;
+pub(super) const ESTABLISHED_IDLE_S: u32 = 7_440;
 const TRANSITORY_IDLE_S: u32 = 240;
 /// The time for which a closed TCP connection keeps its port: the TIME-WAIT of a Linux server.
 const CLOSED_IDLE_S: u32 = 60;
@@ -26,7 +26,7 @@ const SCARCE_IDLE_S: u32 = 3;
 /// The idle times after which a TCP connection no longer counts as open if it was never established,
 /// and if the remote endpoint has closed its side.
 const UNESTABLISHED_OPEN_S: u32 = 3;
-const HALF_CLOSED_OPEN_S: u32 = 120;
+pub(super) const HALF_CLOSED_OPEN_S: u32 = 120;
 
 /// A protocol that has its own space of ports. ICMP uses the echo identifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(super) struct Endpoint(pub(super) u64);
 
 impl Endpoint {
     const ADDRESS: u64 = 0xffff_ffff;
-    const MASK: u64 = (1 << 48) - 1;
+    pub(super) const MASK: u64 = (1 << 48) - 1;
 
     #[inline(always)]
     pub(super) const fn new(address: Ipv4Addr, port: u16) -> Self {

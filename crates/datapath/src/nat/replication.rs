@@ -2,6 +2,7 @@
 
 use crate::nat::address::{Address, BLOCKS, Mapped};
 use crate::nat::block::{NAT_BLOCK_PORTS, NatBlock};
+use crate::nat::direct::PROTOCOL_DIRECT;
 use crate::nat::mapping::{Endpoint, Protocol, State};
 use crate::nat::table::NatTable;
 use holdfast_packet::Nanos;
@@ -11,22 +12,22 @@ use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 
 /// The position at which a walk over all blocks continues. Each kind of walk needs its own.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NatCursor(usize);
+pub struct NatCursor(pub(super) usize);
 
 /// The current mapping of one port, or its absence, as the owner sends it to the standbys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NatRecord {
-    /// The holder of the port's block.
+    /// The holder of the port's block. A direct client's record has other data here.
     pub holder: u64,
     /// The address that the inner endpoint is translated to.
     pub address: Ipv4Addr,
     /// The port or ICMP identifier that the inner endpoint is translated to.
     pub port: u16,
-    /// The IP protocol number.
+    /// The IP protocol number, or a reserved number in a direct client's record.
     pub protocol: u8,
-    state: State,
-    remote: Endpoint,
-    target: Ipv4Addr,
+    pub(super) state: State,
+    pub(super) remote: Endpoint,
+    pub(super) target: Ipv4Addr,
 }
 
 impl NatRecord {
@@ -49,6 +50,12 @@ impl NatRecord {
     #[must_use]
     pub const fn block(&self) -> NatBlock {
         NatBlock { address: self.address, first_port: self.port - self.port % NAT_BLOCK_PORTS }
+    }
+
+    /// Returns whether the port belongs to a NAT address for direct clients.
+    #[must_use]
+    pub const fn is_direct(&self) -> bool {
+        self.protocol == PROTOCOL_DIRECT
     }
 
     /// Returns the inner endpoint, or `None` if the mapping was removed.
@@ -76,11 +83,15 @@ impl NatRecord {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&[a, b, c, d], []) = bytes.as_chunks() else { return None };
         let [holder, addresses, state, remote] = [a, b, c, d].map(u64::from_be_bytes);
+        let protocol = state as u8;
+        if protocol != PROTOCOL_DIRECT && Protocol::of(protocol).is_none() {
+            return None;
+        }
         Some(Self {
             holder,
             address: Ipv4Addr::from_bits((addresses >> 32) as u32),
             port: remote as u16,
-            protocol: Protocol::of(state as u8)?.number(),
+            protocol,
             state: State(state >> 8),
             remote: Endpoint(remote >> 16),
             target: Ipv4Addr::from_bits(addresses as u32),
@@ -158,16 +169,21 @@ impl NatTable {
     /// Appends all mappings of a block.
     pub fn export(&self, block: NatBlock, into: &mut Vec<NatRecord>) {
         into.extend(self.mappings(block).map(NatRecord::of));
+        self.export_direct(block, into);
     }
 
     /// Removes all mappings of a block, without reporting them as changes.
     pub fn clear(&self, block: NatBlock) {
         self.mappings(block).for_each(Mapped::clear);
+        self.clear_direct(block);
     }
 
     /// Stores a record from the owner, with a full timeout. Returns `false` if the record's holder
-    /// does not have its block in this table.
+    /// does not have its block in this table, or if the table lacks a direct client's NAT address.
     pub fn apply(&self, record: &NatRecord) -> bool {
+        if record.is_direct() {
+            return self.apply_direct(record);
+        }
         let port =
             || self.address(record.address)?.port(Protocol::of(record.protocol)?, record.port);
         let Some(port) = port().filter(|it| it.holder == record.holder) else { return false };

@@ -76,9 +76,9 @@ impl<'a> Searches<'a> {
     /// prefetches overlap only in a loop that does nothing else.
     #[inline(never)]
     pub(super) fn run(&mut self) {
-        self.0.iter().for_each(|search| search.address.prefetch_hints(search.hash));
+        self.0.iter().for_each(|search| search.address.index.prefetch(search.hash));
         for Search { key, address, hash, candidate } in &mut self.0 {
-            if let Some(port) = address.candidates(*hash).next()
+            if let Some(port) = address.index.candidates(*hash).next()
                 && let Some(mapped) = address.port(key.protocol, port)
                 && mapped.holder == key.holder
             {

@@ -3,6 +3,7 @@
 use crate::control::slot_map::SlotMap;
 use crate::nat::address::{Address, Mapped};
 use crate::nat::block::{NatBlock, PORTS, ones};
+use crate::nat::direct::DirectNat;
 use crate::nat::mapping::{Protocol, State};
 use crate::nat::skipped::SkippedPorts;
 use holdfast_ipsec::SaSlot;
@@ -78,7 +79,9 @@ pub struct NatTable {
     /// The addresses that peers were given on the inside network. Any other address is only seen by a
     /// partner, and may mean another host on the inside network.
     inside: Arc<BTreeSet<Ipv4Addr>>,
-    seed: u64,
+    /// The addresses for direct clients, in ascending order. They have no blocks with holders.
+    pub(super) direct: Arc<[Arc<DirectNat>]>,
+    pub(super) seed: u64,
     /// The machine's own address, with the ports that the machine uses.
     machine: Option<(Ipv4Addr, Arc<SkippedPorts>)>,
 }

@@ -1,11 +1,12 @@
 //! Saves the only voter's NAT mappings for its next process; see [`crate::restart`].
 
-use super::table::NatKeeper;
+use super::table::{NatKeeper, block};
 use crate::context::Context;
 use crate::restart::{NAT_RECORDS_PER_SLOT, RestartMemory};
 use holdfast_datapath::{NAT_BLOCK_PORTS, NatBlock, NatRecord};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 /// The number of whole blocks that one step saves.
 const BLOCKS_PER_STEP: usize = 16;
@@ -38,8 +39,26 @@ impl Saver {
         saver
     }
 
+    /// Restores the direct clients' mappings of an address that the table has just got. A new process
+    /// may serve before it has read its configuration, and no port is reused without the address.
+    pub(super) fn restore_direct(&self, cx: &Context, keeper: &NatKeeper, address: Ipv4Addr) {
+        let Some(memory) = cx.restart.memory() else { return };
+        let slots = self.slots.range(block(address, 0)..).take_while(|it| it.0.address == address);
+        for (_, slot) in slots {
+            let records = (0..NAT_RECORDS_PER_SLOT).filter_map(|it| memory.nat_record(*slot, it));
+            for record in records.filter(NatRecord::is_direct) {
+                keeper.table().apply(&record);
+            }
+        }
+    }
+
     /// Saves the changed mappings, and some of those from before this member was the only voter.
-    pub(super) fn step(&mut self, cx: &Context, keeper: &NatKeeper, changes: &[NatRecord]) {
+    pub(super) fn step<'a>(
+        &mut self,
+        cx: &Context,
+        keeper: &NatKeeper,
+        changes: impl Iterator<Item = &'a NatRecord>,
+    ) {
         let Some(memory) = cx.restart.memory() else { return };
         if !cx.replica.is_sole_voter() {
             *self = Self::default();
@@ -47,12 +66,12 @@ impl Saver {
         }
         let mut older = Vec::new();
         for _ in 0..if self.has_all { 0 } else { BLOCKS_PER_STEP } {
-            self.passed = keeper.block_after(self.passed);
+            self.passed = keeper.any_block_after(self.passed);
             self.has_all = self.passed.is_none();
             let Some(block) = self.passed else { break };
             keeper.table().export(block, &mut older);
         }
-        changes.iter().chain(&older).for_each(|record| self.save(memory, record));
+        changes.copied().chain(older).for_each(|record| self.save(memory, &record));
     }
 
     fn save(&mut self, memory: &RestartMemory, record: &NatRecord) {

@@ -48,6 +48,8 @@ struct Options {
     is_on: bool,
     has_targets: bool,
     addresses: Vec<Ipv4Addr>,
+    /// The NAT addresses for direct clients.
+    direct: Vec<Ipv4Addr>,
     /// This machine's own addresses, whose other ports belong to the kernel.
     own: [Option<Ipv4Addr>; 2],
     host_blocks: BlockSet,
@@ -66,6 +68,7 @@ impl Options {
             is_on: has_targets || traffic.lookups.tables.has_stateful_nat,
             has_targets,
             addresses: traffic.nat_addresses().to_vec(),
+            direct: traffic.direct_nat_addresses().into_iter().collect(),
             own: traffic.own.v4,
             host_blocks: blocks_within(&traffic.addresses.nat.host_ports, &reserved),
             blocks: blocks_within(&NatConfig::FLOATING_PORTS, &reserved),
@@ -121,6 +124,7 @@ impl NatKeeper {
         let options = Options::of(config).unwrap_or_default();
         let mut table = NatTable::default();
         table.set_seed(config.flow_seed);
+        table.set_direct(&options.direct);
         let (is_witness, layout) = (config.is_witness(), config.worker_layout());
         Self { table, options, is_witness, layout, ..Self::default() }
     }
@@ -134,6 +138,7 @@ impl NatKeeper {
         budget: &mut Budget,
     ) {
         self.options = Options::of(config).unwrap_or_default();
+        self.is_changed |= self.table.set_direct(&self.options.direct);
         self.sweep = (self.options.is_on || !self.peers.is_empty()).then_some(None);
         if self.review_due().is_some() && budget.admit_first(Walk::Nat, state.children().len()) {
             self.review(state, slots, budget);
@@ -410,12 +415,24 @@ impl NatKeeper {
         from.map(|(next, _)| *next).find(|next| Some(*next) != block)
     }
 
+    /// Returns the next block like [`Self::block_after`], including those of direct clients.
+    pub(crate) fn any_block_after(&self, block: Option<NatBlock>) -> Option<NatBlock> {
+        self.block_after(block).into_iter().chain(self.table.direct_blocks(block).next()).min()
+    }
+
     pub(super) fn has_blocks_of(&self, address: Ipv4Addr) -> bool {
         self.holders.range(block(address, 0)..).next().is_some_and(|(it, _)| it.address == address)
     }
 
+    /// Returns whether peers or direct clients have any ports.
     pub(super) fn has_blocks(&self) -> bool {
-        !self.holders.is_empty()
+        !self.holders.is_empty() || self.table.has_direct()
+    }
+
+    /// Makes `known` the NAT addresses for direct clients. Returns its previous content if that differs.
+    pub(super) fn update_direct(&self, known: &mut Vec<Ipv4Addr>) -> Option<Vec<Ipv4Addr>> {
+        let is_changed = *known != self.options.direct;
+        is_changed.then(|| std::mem::replace(known, self.options.direct.clone()))
     }
 
     /// Returns whether the table's blocks are those of the replicated state.
