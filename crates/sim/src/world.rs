@@ -31,6 +31,7 @@ mod controller;
 mod crash_monitor;
 mod crowd;
 mod deliveries;
+mod direct;
 mod disk;
 mod dual_stack;
 mod faults;
@@ -64,6 +65,7 @@ pub use checks::{Checks, Violation};
 pub use clock::Clock;
 pub use controller::ControllerWork;
 pub use crowd::CrowdCounts;
+pub use direct::DirectState;
 pub use disk::Disk;
 pub use faults::DiskHealth;
 pub use helpers::HelperSetup;
@@ -183,6 +185,7 @@ pub struct World {
     targets: Vec<Target>,
     crowd: Option<Crowd>,
     swarm: Option<swarm::Swarm>,
+    direct: Option<direct::DirectHosts>,
     shards: shards::EmulatedShards,
     outside: Lan,
     inside: Lan,
@@ -252,6 +255,7 @@ impl World {
             targets: targets(&setup),
             crowd: None,
             swarm: None,
+            direct: None,
             shards: shards::EmulatedShards::default(),
             outside: Lan::default(),
             inside: Lan::default(),
@@ -566,7 +570,11 @@ impl World {
                 }
                 self.run_peer(number);
             }
+            (Side::Inside, direct::ROUTER_PORT) => self.deliver_to_direct_client(bytes),
             (Side::Inside, Attachment::Host(number)) => {
+                if number == 0 && self.serve_direct(bytes) {
+                    return;
+                }
                 let Some(target) = self.targets.get_mut(number) else { return };
                 if let Some(swarm) = &mut self.swarm
                     && let Some(packet) = target.tcp_packet(bytes)

@@ -44,6 +44,15 @@ pub enum Violation {
         /// The inner endpoint that had sent the request.
         meant_for: SocketAddrV4,
     },
+    /// A direct client received the data of another client's connection.
+    DataToWrongClient {
+        /// The time at which the data arrived.
+        at: Nanos,
+        /// The client that received the data.
+        client: SocketAddrV4,
+        /// The client that had asked for the data.
+        meant_for: SocketAddrV4,
+    },
     /// A member broke one of the rules by which shards share the common address.
     Shard {
         /// The time of the violation.

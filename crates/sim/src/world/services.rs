@@ -6,16 +6,16 @@
 //!                       other than the first service address as a further word. "by-peer" and
 //!                       "by-identity" set the affinity, "tcp" the protocol, and "reset" sets
 //!                       `reset_on_failure`. "fail-closed" sets `fail_open = false`, and "not-avoiding"
-//!                       sets `avoid_silent_targets = false`.
+//!                       sets `avoid_silent_targets = false`. "direct" admits direct clients.
 //!   addresses.service   the default service's addresses after the first
 //! ```
 
-use super::World;
+use super::{World, direct};
 use holdfast_cluster::{MemberId, SettingMap, TargetId};
-use holdfast_datapath::Affinity;
+use holdfast_datapath::{Affinity, Prefix};
 use holdfast_ipsec::ServiceId;
 use holdfast_member::{
-    Addresses, Backend, Check, ServiceConfig, SharedConfig, TargetEvent, Traffic,
+    Addresses, Backend, Check, DirectConfig, ServiceConfig, SharedConfig, TargetEvent, Traffic,
 };
 use holdfast_packet::ipv4;
 use std::net::IpAddr;
@@ -132,6 +132,10 @@ fn service(
         backends: words.split(' ').filter_map(backend).collect(),
         check: Some(Check::Tcp { port }.into()),
         affinity: affinity.unwrap_or(shared.tunnel.spread),
+        direct: has_word("direct").then(|| DirectConfig {
+            from: vec![Prefix { address: direct::NETWORK.into(), length: 16 }],
+            nat: Some(direct::NAT),
+        }),
         policy: holdfast_member::ServicePolicy {
             reset_on_failure: has_word("reset"),
             avoid_silent_targets: has_word("not-avoiding").then_some(false),

@@ -300,6 +300,9 @@ pub(super) fn inject_mutation(setup: &Setup) {
         Some(Mutation::RefusedMappingsKeepPorts) => {
             Some(holdfast_datapath::Mutation::RefusedMappingsKeepPorts)
         }
+        Some(Mutation::DirectHandshakeUnchecked) => {
+            Some(holdfast_datapath::Mutation::DirectHandshakeUnchecked)
+        }
         Some(Mutation::OwnershipNeedsTunnel) => {
             Some(holdfast_datapath::Mutation::OwnershipNeedsTunnel)
         }

@@ -21,6 +21,7 @@ mod blackholed_port;
 mod cipher_sharing;
 mod crl_downloads;
 mod crls;
+mod direct_nat;
 mod directions;
 mod disconnects;
 mod diverged_config;
