@@ -27,6 +27,11 @@ impl Listener {
         self.due
     }
 
+    /// Brings the next report forward, because the member has joined a group.
+    pub(super) fn report_at(&mut self, now: Nanos) {
+        self.due = self.due.min(now);
+    }
+
     /// Notes a query, and schedules the answer if the query `concerns_us`.
     pub(super) fn on_query(&mut self, now: Nanos, query: Query, concerns_us: bool) {
         if query.is_v1 {
