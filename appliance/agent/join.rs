@@ -10,6 +10,7 @@ use crate::common::os::interface_mtu;
 use crate::common::programs::TargetJoinArguments;
 use crate::config::AgentConfig;
 use crate::config::edit::{Editor, Entry, number, texts};
+use holdfast_api::quoted;
 use holdfast_netdev::netlink::index_of;
 use holdfast_options::agent::{cluster, cluster_member, gue, health, network, target};
 use std::path::Path;
@@ -177,7 +178,7 @@ fn choose_interface(draft: &mut Editor, given: Option<&str>) -> Result<String, J
     };
     if interface_mtu(&interface).is_err() {
         return Err(JoinError::new(
-            format_args!("this machine has no interface {interface:?}"),
+            format_args!("this machine has no interface {}", quoted(&interface)),
             "give a name from `ip link` with --interface, and use the same token again",
         ));
     }

@@ -22,7 +22,7 @@ use crate::config::edit::Editor;
 use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
 use crate::config::shared::{self, Document};
 use crate::config::{encoding, only_line, shortened, text};
-use holdfast_api::FailureCode;
+use holdfast_api::{FailureCode, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::{cluster, dpdk, log, member, outside, targets};
 use openssl::base64;
@@ -249,9 +249,10 @@ impl Backup {
     fn decode(bytes: &[u8], passphrase: Option<&str>) -> Result<Self, envelope::Error> {
         let backup: Self = serde_json::from_slice(&envelope::open(bytes, passphrase)?)?;
         match backup.files.keys().find(|path| !is_saved(path)) {
-            Some(path) => {
-                Err(envelope::Error::Damaged(shortened(format!("unexpected file {path:?}"))))
-            }
+            Some(path) => Err(envelope::Error::Damaged(shortened(format!(
+                "unexpected file {}",
+                quoted(&path)
+            )))),
             None => Ok(backup),
         }
     }

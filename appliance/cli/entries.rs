@@ -9,7 +9,7 @@ use crate::cli::render::{closest, escape};
 use crate::cli::request::unexpected_response;
 use crate::cli::settings::{ChangeOptions, change, find, preview};
 use crate::config::edit::{Entry, setting_name};
-use holdfast_api::{ChangeSettings, FailureCode, Setting, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, Setting, Settings, quoted};
 use holdfast_options::{Declaration, Section};
 use std::path::Path;
 
@@ -58,7 +58,7 @@ pub(super) fn entry_of(
         *further = "...";
     }
     let similar = closest(name, texts(settings, list).map(|(name, _)| name));
-    let hint = similar.map(|it| format!("; did you mean {it:?}?")).unwrap_or_default();
+    let hint = similar.map(|it| format!("; did you mean {}?", quoted(&it))).unwrap_or_default();
 
     let list = list.name;
     let next_action = if names.is_empty() {
@@ -66,7 +66,11 @@ pub(super) fn entry_of(
     } else {
         format!("use one of the configured names: {}", escape(&names.join(", ")))
     };
-    Err(Fault::of(FailureCode::NotFound, format!("there is no {list} {name:?}{hint}"), next_action))
+    Err(Fault::of(
+        FailureCode::NotFound,
+        format!("there is no {list} {}{hint}", quoted(&name)),
+        next_action,
+    ))
 }
 
 /// Returns the setting of one option in a section that is not a list. It is empty if the option is

@@ -11,7 +11,7 @@ use super::render::{Width, shown_value};
 use super::shards::Row;
 use crate::common::plural::counted;
 use clap::Args;
-use holdfast_api::{ChildSa, Flow, IkeSa, RouteList, StoreList};
+use holdfast_api::{ChildSa, Flow, IkeSa, RouteList, StoreList, quoted};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -250,7 +250,9 @@ impl ListOptions {
         let unknown = named.filter(|name| !known.is_empty() && !has(name));
         let known = known.iter().collect::<BTreeSet<_>>().into_iter();
         let known = known.map(String::as_str).collect::<Vec<_>>().join(", ");
-        unknown.map(|name| format!("unknown column {name:?}; the columns are {known}")).collect()
+        unknown
+            .map(|name| format!("unknown column {}; the columns are {known}", quoted(&name)))
+            .collect()
     }
 
     /// Produces a list command's output by calling `ask` once, or repeatedly with `--watch`.

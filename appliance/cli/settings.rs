@@ -14,7 +14,7 @@ use clap::Args;
 use holdfast_api::{
     ChangeSettings, CheckSettings, CheckedSettings, Done, Failure, FailureCode, FindSettings,
     FindingCode, MovingPeers, OptionChange, RequestKind, ResponseKind, SettingChangeKind, Settings,
-    SettingsPlan, SettingsRequest, Severity, TunnelEffects,
+    SettingsPlan, SettingsRequest, Severity, TunnelEffects, quoted,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_cluster::limits::SETTINGS_NOTE_BYTES_MAX;
@@ -458,7 +458,11 @@ pub(super) fn format_values(values: &[OptionChange], setting: &str) -> String {
 fn format_options(effects: &TunnelEffects) -> String {
     // The bare name would read as the new state, even when the connection is being enabled.
     let at_once = Vec::from_iter(effects.at_once.iter().map(|name| {
-        if DISABLED.is_named(name) { format!("the option {name:?} changes") } else { name.clone() }
+        if DISABLED.is_named(name) {
+            format!("the option {} changes", quoted(&name))
+        } else {
+            name.clone()
+        }
     }));
 
     let times = [

@@ -4,6 +4,7 @@
 #![allow(unsafe_code, reason = "mmap, ioctl and sched_setscheduler have no safe interface")]
 
 use crate::config::Prefix;
+use holdfast_api::quoted;
 use holdfast_packet::MacAddr;
 use memmap2::{Mmap, MmapMut};
 use rustix::mm::{MlockAllFlags, mlockall};
@@ -365,7 +366,8 @@ fn ifreq_for(name: &str) -> io::Result<libc::ifreq> {
     // The last byte stays zero to terminate the name.
     let room = request.ifr_name.len().saturating_sub(1);
     if name.is_empty() || name.len() > room {
-        let message = format!("{name:?} is not a valid interface name: use 1 to {room} bytes");
+        let message =
+            format!("{} is not a valid interface name: use 1 to {room} bytes", quoted(&name));
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {

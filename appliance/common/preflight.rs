@@ -12,6 +12,7 @@ use crate::common::{cpu, os};
 use crate::config::packet_memory::Demand;
 use crate::config::shared::Document;
 use crate::config::{self, AgentConfig, Config, ConfigError, Problems, Traffic, Warning};
+use holdfast_api::quoted;
 use holdfast_dpdk_types::Device;
 use holdfast_pki::ItemKind;
 use rustls::RootCertStore;
@@ -90,7 +91,9 @@ pub fn check_agent(path: &Path) -> Result<Checked<AgentConfig>, ConfigError> {
     let mut checks = Preflight::new(path, &text, own.is_some_and(is_local));
     let files = [&config.ca, &config.certificate, &config.key].map(AsRef::as_ref);
     let name = &config.name;
-    checks.certificates(files, &format!("target {name:?}"), |it| pki::belongs_to_target(it, name));
+    checks.certificates(files, &format!("target {}", quoted(&name)), |it| {
+        pki::belongs_to_target(it, name)
+    });
     checks.interface(["network", "interface"], &config.network.interface);
     if let Some(own) = own {
         checks.address(["gue", "address"], own);
@@ -241,7 +244,7 @@ impl<'t> Preflight<'t> {
             [("socket_group", &member.socket_group), ("read_group", &member.read_group)]
         {
             if let Some((group, Err(error))) = group.as_ref().map(|it| (it, find_group(it))) {
-                let what = format!("the group {group:?} cannot be found: {error}");
+                let what = format!("the group {} cannot be found: {error}", quoted(&group));
                 self.lacks(["member", option], &what, "create the group, or correct its name");
             }
         }
@@ -307,7 +310,7 @@ impl<'t> Preflight<'t> {
 
     fn interface(&mut self, place: Place, name: &str) {
         if os::interface_mtu(name).is_err() {
-            let what = format!("this machine has no interface {name:?}");
+            let what = format!("this machine has no interface {}", quoted(&name));
             self.lacks(place, &what, "`ip link` lists the interfaces");
         }
     }
@@ -330,7 +333,7 @@ pub(crate) enum DevicePart {
 impl std::fmt::Display for DevicePart {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Interface(name) => write!(formatter, "interface {name:?}"),
+            Self::Interface(name) => write!(formatter, "interface {}", quoted(&name)),
             Self::Pci(address) => write!(formatter, "PCI device {address}"),
         }
     }

@@ -22,7 +22,9 @@ use crate::cli::shards::Shards;
 use crate::common::programs::examples;
 use certificates::{InitArguments, MemberCertificateArguments, RenewArguments};
 use clap::Subcommand;
-use holdfast_api::{CancelMemberChange, ChangeMembers, Finalize, RequestKind, SetMaintenance};
+use holdfast_api::{
+    CancelMemberChange, ChangeMembers, Finalize, RequestKind, SetMaintenance, quoted,
+};
 use holdfast_member::limits::MAINTENANCE_S_MAX;
 use membership::AddArguments;
 use new::NewArguments;
@@ -286,9 +288,9 @@ impl std::str::FromStr for NamedMember {
         let id = id.ok_or_else(|| {
             format!("the member ID must be a number from 1 to 4294967295; {FORM}")
         })?;
-        let address = address
-            .parse()
-            .map_err(|_| format!("{address:?} is not an IP address with a port; {FORM}"))?;
+        let address = address.parse().map_err(|_| {
+            format!("{} is not an IP address with a port; {FORM}", quoted(&address))
+        })?;
         Ok(Self { id, address })
     }
 }

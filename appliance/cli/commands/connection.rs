@@ -24,7 +24,7 @@ use crate::config::edit::Entry;
 use clap::{Args, Subcommand};
 use fields::Fields;
 use holdfast_api::{
-    ChangeSettings, FailureCode, Intent, RequestKind, ResponseKind, StartConnection,
+    ChangeSettings, FailureCode, Intent, RequestKind, ResponseKind, StartConnection, quoted,
 };
 use holdfast_options::Declaration;
 use holdfast_options::daemon::connection::{
@@ -184,7 +184,7 @@ fn add(
     if !exists && !is_complete {
         return Err(Fault::of(
             FailureCode::NotFound,
-            format!("there is no connection {name:?} to update"),
+            format!("there is no connection {} to update", quoted(&name)),
             "correct the name, or give --remote-ts and --psk-file to add the connection",
         ));
     }
@@ -194,9 +194,10 @@ fn add(
     let request = ChangeSettings { intent: Some(intent), ..edit_request(read, vec![setting]) };
     let mut answer = change(socket, request, &withdrawal.added_to(trial), &note)?;
     if exists && is_complete {
-        answer
-            .notes
-            .push(format!("connection {name:?} already exists, so this command updates it"));
+        answer.notes.push(format!(
+            "connection {} already exists, so this command updates it",
+            quoted(&name)
+        ));
     }
     Ok(answer)
 }
@@ -206,7 +207,8 @@ fn copy(socket: &Path, CopyArguments { from, to, fields, trial }: &CopyArguments
     if original.has(PSK) && fields.psk_file.is_none() {
         return Err(Fault::usage(
             format!(
-                "the key of connection {from:?} is not copied, because partners with the same key can impersonate each other"
+                "the key of connection {} is not copied, because partners with the same key can impersonate each other",
+                quoted(&from)
             ),
             "give the new connection's key with --psk-file",
         ));
@@ -221,7 +223,7 @@ fn copy(socket: &Path, CopyArguments { from, to, fields, trial }: &CopyArguments
     let (present, read) = look_up(socket, SECTION, to)?;
     if present.is_some() && !is_applied(socket, &entry)? {
         return Err(Fault::usage(
-            format!("connection {to:?} already exists"),
+            format!("connection {} already exists", quoted(&to)),
             "choose another name, or change that connection with `holdfast connection set`",
         ));
     }

@@ -5,7 +5,7 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::render::{Width, closest, columns, escape, wrap_indented};
 use crate::cli::request::{call, unexpected_response};
 use clap::Args;
-use holdfast_api::{ExplainRequest, Explanation, Journey, RequestKind, ResponseKind};
+use holdfast_api::{ExplainRequest, Explanation, Journey, RequestKind, ResponseKind, quoted};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -114,9 +114,9 @@ fn end(word: &str) -> Result<End, String> {
     }
     match word.rsplit_once(':') {
         Some((address, port)) if address.parse::<IpAddr>().is_ok() => {
-            Err(format!("{port:?} is not a port number from 0 to 65535"))
+            Err(format!("{} is not a port number from 0 to 65535", quoted(&port)))
         }
-        _ => Err(format!("{word:?} is not an IP address or ADDRESS:PORT")),
+        _ => Err(format!("{} is not an IP address or ADDRESS:PORT", quoted(&word))),
     }
 }
 
@@ -131,7 +131,7 @@ pub(super) fn protocol(word: &str) -> Result<u8, String> {
         let hint = closest(&name, names)
             .map(|known| format!("; did you mean {known}?"))
             .unwrap_or_default();
-        format!("{word:?} is neither a protocol nor an address{hint}")
+        format!("{} is neither a protocol nor an address{hint}", quoted(&word))
     })
 }
 

@@ -24,7 +24,7 @@ use crate::common::programs::examples;
 use crate::config::edit::{Entry, setting_name};
 use crate::config::{now_unix_s, only_line, parse_expiry};
 use clap::{Args, Subcommand};
-use holdfast_api::{ChangeSettings, FailureCode, Intent, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, Intent, Settings, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_eap::{PasswordHash, normal_name};
 use holdfast_options::daemon::user::{DISABLED, EXPIRES, GROUPS, NT_HASH, PASSWORD, SECTION};
@@ -228,7 +228,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let settings = find(socket, &[setting_name(SECTION, &name)])?;
             if let Some(name) = spelling(names(&settings), &name) {
                 return Err(Fault::usage(
-                    format!("user {name:?} already exists"),
+                    format!("user {} already exists", quoted(&name)),
                     "use `holdfast user passwd` to change the password, or `holdfast client profile` for another profile",
                 ));
             }
@@ -306,7 +306,11 @@ pub(super) fn password_of(settings: &SettingMap, name: &str) -> Result<Zeroizing
 
     entry.text(PASSWORD).and_then(|it| only_line(it.as_bytes()).ok()).ok_or_else(|| {
         let next_action = "use a name from `holdfast user list`, or omit --with-password";
-        Fault::of(FailureCode::NotFound, format!("there is no local user {name:?}"), next_action)
+        Fault::of(
+            FailureCode::NotFound,
+            format!("there is no local user {}", quoted(&name)),
+            next_action,
+        )
     })
 }
 
@@ -318,7 +322,7 @@ fn ask_for_password(name: &str, hash: &str) -> Result<Zeroizing<String>, Fault> 
 
     only_line(&read_password(Path::new("-"))?).ok().filter(is_right).ok_or_else(|| {
         Fault::failure(
-            format!("the gateway does not reveal passwords, and the input is not that of user {name:?}"),
+            format!("the gateway does not reveal passwords, and the input is not that of user {}", quoted(&name)),
             "give the present password on standard input, or first set a new one with `holdfast user passwd`",
         )
     })

@@ -11,7 +11,7 @@ use super::network::{HostNetwork, other_networks, output_of, v4};
 use crate::cli::commands::hooks::has_address_hook;
 use crate::config::machine::UNKNOWN_ADDRESS;
 use crate::config::{Config, MovedBy, Traffic};
-use holdfast_api::Problem;
+use holdfast_api::{Problem, quoted};
 use holdfast_ipsec::AddressRange;
 use holdfast_netdev::{HOST_INTERFACE, KernelPorts, check_permissions};
 use holdfast_packet::route::NextHop;
@@ -232,7 +232,7 @@ impl Checks<'_> {
             if let Some((network, other)) =
                 others.find(|it| it.0.network() <= last && first <= it.0.broadcast())
             {
-                let what = format!("pool {name:?} overlaps {network} on {other}");
+                let what = format!("pool {} overlaps {network} on {other}", quoted(&name));
                 fault(what, POOL_OVERLAP_REMEDY.to_owned());
             }
         }

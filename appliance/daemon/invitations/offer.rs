@@ -3,6 +3,7 @@
 use super::View;
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember, TargetOffer};
 use crate::config::shared::{self, Document};
+use holdfast_api::quoted;
 use holdfast_cluster::{Invitation, InvitedRole};
 use holdfast_member::Delivery;
 use std::path::Path;
@@ -50,7 +51,7 @@ pub(super) fn for_target(view: &View, path: &Path, name: &str) -> Result<TargetO
     });
     let (traffic, target) = found.ok_or_else(|| {
         JoinError::new(
-            format_args!("the cluster has no target {name:?}"),
+            format_args!("the cluster has no target {}", quoted(&name)),
             "add the target with `holdfast target add` first",
         )
     })?;

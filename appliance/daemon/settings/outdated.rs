@@ -7,7 +7,7 @@ use crate::common::placement::{further_addresses, placement};
 use crate::config::edit::setting_name;
 use crate::config::shared::{shown_name, text_of};
 use crate::daemon::api::shown_revisions;
-use holdfast_api::{ChangeSettings, Failure, FailureCode, Revision};
+use holdfast_api::{ChangeSettings, Failure, FailureCode, Revision, quoted};
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_options::daemon::addresses::{self, COMMON, INSIDE, OUTSIDE_PREFIX};
 use holdfast_options::daemon::{credential, ike, nat, user};
@@ -243,7 +243,11 @@ fn is_address_outgrown(
         return Ok(false);
     }
     Err(refusal(
-        &format!("the file has common = {old:?} instead of {present:?}, and may be an old export"),
+        &format!(
+            "the file has common = {} instead of {}, and may be an old export",
+            quoted(&old),
+            quoted(&present)
+        ),
         "copy [addresses] from `holdfast config show` into the file, or add --force to move the gateway",
     ))
 }

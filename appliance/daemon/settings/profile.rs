@@ -3,7 +3,7 @@
 use super::running::{Running, logins};
 use crate::config::edit::setting_name;
 use crate::convert::profiles::{Client, Unusable, public_profile};
-use holdfast_api::{Failure, FailureCode, Profile, ProfileRequest, UserLogin};
+use holdfast_api::{Failure, FailureCode, Profile, ProfileRequest, UserLogin, quoted};
 use holdfast_options::daemon::connection;
 
 /// A request for a profile that fits the running configuration.
@@ -22,7 +22,7 @@ impl ProfileOrder {
         let login = logins(&config, Some(&self.request.user)).pop();
         let connection = self.connection(login.as_ref())?;
         if !settings.contains_key(&setting_name(connection::SECTION, connection)) {
-            let what = format!("there is no connection {connection:?}");
+            let what = format!("there is no connection {}", quoted(&connection));
             return Err(refusal(FailureCode::NotFound, "connection", &what, "see /v1/connections"));
         }
 
@@ -59,18 +59,18 @@ impl ProfileOrder {
                 ))
             }
             None => {
-                let what = format!("there is no local user {user:?}");
+                let what = format!("there is no local user {}", quoted(&user));
                 let fix = "correct the name, or add the connection of a user with RADIUS or a certificate";
                 Err(refusal(FailureCode::NotFound, "user", &what, fix))
             }
             Some([only]) if connection.is_empty() => Ok(only),
             Some(all) if all.contains(connection) => Ok(connection),
             Some([]) => {
-                let what = format!("no enabled connection admits user {user:?}");
+                let what = format!("no enabled connection admits user {}", quoted(&user));
                 Err(refusal(FailureCode::NotApplicable, "user", &what, "check the user's groups"))
             }
             Some(all) => {
-                let what = format!("user {user:?} gets connection {}", all.join(" or "));
+                let what = format!("user {} gets connection {}", quoted(&user), all.join(" or "));
                 let fix = "name such a connection, or change the user's groups";
                 Err(refusal(FailureCode::NotApplicable, "connection", &what, fix))
             }

@@ -10,6 +10,7 @@ use super::read::{At, Problems, Section, list, text};
 use super::services::{DEFAULT_SERVICE, service_id};
 use crate::Check;
 use entry::Entry;
+use holdfast_api::quoted;
 use holdfast_ipsec::{AccessRule, AddressRange, AllowList, ServiceId, TrafficSelector};
 use holdfast_member::{Connection, ServiceConfig};
 use holdfast_options::daemon::connection as options;
@@ -59,7 +60,9 @@ pub(super) fn read(
             }
             Entry::Service { name, .. } => {
                 let what = format!(
-                    "connection {connection:?}: allow lists {name:?}, but there is no [[service]] with that name"
+                    "connection {}: allow lists {}, but there is no [[service]] with that name",
+                    quoted(&connection),
+                    quoted(&name)
                 );
                 let remedy = match name.to_ascii_lowercase().as_str() {
                     "all" | "any" => "write \"0.0.0.0/0\" and \"::/0\" for all destinations",
@@ -121,7 +124,10 @@ impl Services<'_> {
     fn describe(&self, rule: &AccessRule) -> String {
         let Some(filter) = rule.filter() else {
             let service = rule.service().and_then(|id| self.named.get(&id));
-            return format!("service {:?}", service.map_or(DEFAULT_SERVICE, |it| it.name.as_str()));
+            return format!(
+                "service {}",
+                quoted(&service.map_or(DEFAULT_SERVICE, |it| it.name.as_str()))
+            );
         };
         match filter.destination {
             TrafficSelector { protocol: 0, addresses, .. } => addresses.to_string(),
@@ -146,8 +152,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         let mut servers = connection.pool.iter().flat_map(|pool| &pool.dns);
         if let Some(server) = servers.find(|server| own.contains(&Some(**server))) {
             let what = format!(
-                "connection {:?} gives its peers the DNS server {server}, but peers cannot reach a member's own inside address",
-                connection.name
+                "connection {} gives its peers the DNS server {server}, but peers cannot reach a member's own inside address",
+                quoted(&connection.name)
             );
             problems.warn(
                 Check::DnsUnreachable,
@@ -170,7 +176,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             problems.warn(
                 code,
                 *offset,
-                format!("connection {:?} {what}", connection.name),
+                format!("connection {} {what}", quoted(&connection.name)),
                 remedy,
             );
         };

@@ -3,6 +3,7 @@
 
 use super::read::Problems;
 use super::{Addresses, Traffic};
+use holdfast_api::quoted;
 use holdfast_datapath::{FurtherCommon, Prefix};
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -137,8 +138,8 @@ pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Pro
             && addresses.shard_at(common).is_none()
         {
             let what = format!(
-                "connection {:?} is restricted to {common}, which is not a common address",
-                connection.name
+                "connection {} is restricted to {common}, which is not a common address",
+                quoted(&connection.name)
             );
             let remedy = "use an address from common, common_ipv6 or further_common in [addresses]";
             to.add(*offset, what, remedy);

@@ -3,6 +3,7 @@
 use super::read::{Problems, Section, flag, list, parsed, text};
 use super::sections::{self, ADDRESS, ANY_ADDRESS, path_in};
 use super::{ConfigError, Log, MEMBERS_MAX, Network, Problem, Warning, lints, prefix};
+use holdfast_api::quoted;
 use holdfast_options::agent as options;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -296,7 +297,7 @@ pub(super) fn device(value: &DeValue<'_>) -> Result<String, String> {
     if starts_well && name.len() <= DEVICE_BYTES_MAX && name.bytes().all(plain) {
         Ok(name)
     } else {
-        Err(format!("{name:?} is not an interface name such as \"eth1\""))
+        Err(format!("{} is not an interface name such as \"eth1\"", quoted(&name)))
     }
 }
 

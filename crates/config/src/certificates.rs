@@ -16,6 +16,7 @@ use super::read::{At, Problems, Section, list, text, word};
 use super::sections::{Origin, is_world_accessible};
 use super::{AUTHORITIES_MAX, CREDENTIALS_MAX, Check};
 use files::Content;
+use holdfast_api::quoted;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
 use holdfast_options::Declaration;
@@ -171,7 +172,7 @@ impl Certificates {
         }
         if let Some(unknown) = names.iter().find(|name| !self.cas.contains_key(*name)) {
             let remedy = "add a [[ca]] entry with that name, or correct the name";
-            problem(offset, &format!("there is no CA named {unknown:?}"), remedy);
+            problem(offset, &format!("there is no CA named {}", quoted(&unknown)), remedy);
             return None;
         }
         // An EAP-TLS client is identified only after its certificate has been requested.
@@ -208,7 +209,7 @@ fn new_name(
     let At { value: name, offset } = name?;
     if !names.insert(name.clone()) {
         let remedy = "give each entry its own name";
-        problems.add(offset, format!("the name {name:?} is used twice"), remedy);
+        problems.add(offset, format!("the name {} is used twice", quoted(&name)), remedy);
     }
     Some(name)
 }
@@ -257,12 +258,12 @@ fn credential(
                 PkiError::WeakKey => "use an RSA key of at least 2048 bits, or an ECDSA key",
                 _ => "provide an X.509 certificate and its private key as PEM, DER or PKCS#12",
             };
-            problems.add(offset, format!("credential {name:?}: {fault}"), remedy);
+            problems.add(offset, format!("credential {}: {fault}", quoted(&name)), remedy);
             return None;
         }
     };
     let (since, until) = credential.validity();
-    let whose = format!("credential {name:?}");
+    let whose = format!("credential {}", quoted(&name));
     if now_unix_s < since {
         let what = format!("{whose}: the certificate is not valid yet");
         problems.warn(Check::CertificateEarly, certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
@@ -314,7 +315,7 @@ fn authority(
         ),
         _ => (certificate.offset, "provide CA certificates as PEM, DER or PKCS#7"),
     };
-    problems.add(offset, format!("certificate authority {name:?}: {error}"), remedy);
+    problems.add(offset, format!("certificate authority {}: {error}", quoted(&name)), remedy);
     None
 }
 
@@ -322,7 +323,7 @@ impl Authority {
     /// Reports an expired certificate or CRL, and CRL problems that show only once all CAs are
     /// known.
     fn check(&self, store: &CaStore, index: usize, now_unix_s: u64, problems: &Problems<'_>) {
-        let whose = format!("certificate authority {:?}", self.name);
+        let whose = format!("certificate authority {}", quoted(&self.name));
         if let Some(end) = store.near_expiry(index, now_unix_s) {
             warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
         }
@@ -344,7 +345,8 @@ impl Authority {
         }
         if let Some(issuer) = store.issuer_without_delta(index).filter(|_| !self.has_crl_url) {
             let what = format!(
-                "{whose}: the CRL of {issuer:?} announces delta CRLs, but crl_file has none, so revocations since that CRL are unknown"
+                "{whose}: the CRL of {} announces delta CRLs, but crl_file has none, so revocations since that CRL are unknown",
+                quoted(&issuer)
             );
             problems.warn(
                 Check::CrlIncomplete,

@@ -6,6 +6,7 @@ use super::networks::is_router_of;
 use super::read::Problems;
 use super::sections::Offsets;
 use super::{Addresses, Check, Config, MovedBy, Role, SERVICES_MAX, Traffic};
+use holdfast_api::quoted;
 use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
 use holdfast_ike::{RemoteAuth, Start};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -212,8 +213,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         {
             if list.is_empty() {
                 let what = format!(
-                    "connection {:?}: {name} is empty, so no traffic can pass",
-                    connection.name
+                    "connection {}: {name} is empty, so no traffic can pass",
+                    quoted(&connection.name)
                 );
                 problems.add(*offset, what, "add at least one network");
             }
@@ -230,8 +231,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(at) {
         if connection.transport && !served {
             let what = format!(
-                "connection {:?} uses transport mode, but no target serves the common address",
-                connection.name
+                "connection {} uses transport mode, but no target serves the common address",
+                quoted(&connection.name)
             );
             let remedy = "add the common address to addresses.service, set nat.machine_networks to reach a machine that shares its interface, or use mode = \"tunnel\"";
             problems.add(*offset, what, remedy);
@@ -244,8 +245,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         let wants_v6 = names_v6(&connection.local_ts) || names_v6(&connection.remote_ts);
         if wants_v6 && config.addresses.ipv6.is_none() && !config.addresses.rejects_ipv6 {
             let what = format!(
-                "connection {:?} has IPv6 networks, but IPv6 is not configured inside the tunnels",
-                connection.name
+                "connection {} has IPv6 networks, but IPv6 is not configured inside the tunnels",
+                quoted(&connection.name)
             );
             let remedy = "in [addresses], add an IPv6 address to service and set inside_ipv6, or set reject_ipv6";
             problems.add(*offset, what, remedy);
@@ -285,7 +286,7 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         addresses.map(|address| (address, "[addresses]".to_owned())).collect();
     for service in &config.services {
         for address in &service.addresses {
-            used.entry(*address).or_insert_with(|| format!("service {:?}", service.name));
+            used.entry(*address).or_insert_with(|| format!("service {}", quoted(&service.name)));
         }
     }
     let mut named = config.services.iter().flat_map(|it| &it.addresses);
@@ -303,12 +304,14 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         if checked.insert(&pool.name)
             && let Some((taken, user)) = pool.ranges.iter().find_map(used_in)
         {
-            let what = format!("pool {:?} contains {taken}, which is used in {user}", pool.name);
+            let what =
+                format!("pool {} contains {taken}, which is used in {user}", quoted(&pool.name));
             problems.add(*offset, what, "remove that address from the pool");
         }
         if has_service && !has_separate_address && !config.targets.is_empty() {
             let what = format!(
-                "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
+                "connection {}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel",
+                quoted(&name)
             );
             let remedy = "add an address other than the common address to addresses.service";
             // Other clients can use such a pool, so a running cluster is not degraded by it.
@@ -328,7 +331,7 @@ fn check_initiator_options(
 ) {
     let holdfast_ike::ConnectionOptions { name, remote_addresses, start, .. } = &*connection.ike;
     let problem = |what: String, remedy: &str| {
-        problems.add(offset, format!("connection {name:?} {what}"), remedy);
+        problems.add(offset, format!("connection {} {what}", quoted(&name)), remedy);
     };
     if *start != Start::Never && remote_addresses.is_empty() {
         let what = format!("has start = \"{}\" but no remote_addresses", start.name());
@@ -370,13 +373,14 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
             Check::ConnectionUnusable,
             name,
             offset,
-            format!("connection {name:?} {what}"),
+            format!("connection {} {what}", quoted(&name)),
             remedy,
         );
     };
     if name.len() > CONNECTION_NAME_BYTES_MAX {
         let what = format!(
-            "connection {name:?} has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes"
+            "connection {} has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes",
+            quoted(&name)
         );
         let remedy = "shorten the name, because otherwise the connection's SAs cannot be stored";
         problems.connection_fault(Check::ValueTooLong, name, offset, what, remedy);
@@ -413,8 +417,9 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
         let is_exposed = is_open && !connection.disabled;
         let code = if is_exposed { Check::RemoteIdMissing } else { Check::IdentityOpen };
         let what = format!(
-            "connection {name:?} has remote_addresses but no remote_id: any certificate of its CAs is accepted as \
-             this peer, {scope}"
+            "connection {} has remote_addresses but no remote_id: any certificate of its CAs is accepted as \
+             this peer, {scope}",
+            quoted(&name)
         );
         problems.warn(code, offset, what, "set remote_id to the name in the peer's certificate");
     }
@@ -438,8 +443,9 @@ fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         let holdfast_ike::ConnectionOptions { name, metric, .. } = &*connection.ike;
         if *metric > 0 && metrics.get(&group(connection)).is_some_and(|all| all.len() == 1) {
             let what = format!(
-                "connection {name:?} has a metric (its priority among redundant tunnels), which has no effect \
-                 because no connection with the same remote_ts has a different metric"
+                "connection {} has a metric (its priority among redundant tunnels), which has no effect \
+                 because no connection with the same remote_ts has a different metric",
+                quoted(&name)
             );
             let remedy = "give the primary and the backup connection the same remote_ts and different metrics, and the same map_remote if they have one";
             problems.warn(Check::OptionUnused, *offset, what, remedy);
@@ -463,8 +469,9 @@ fn algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let other = connections.find(|(other, _)| has_more(first, other) || has_more(other, first));
     if let Some((other, offset)) = other {
         let what = format!(
-            "connections {:?} and {:?} differ in ike_proposals: the algorithms are negotiated before the peer is identified, so a peer may get algorithms that its connection forbids and be refused",
-            first.name, other.name
+            "connections {} and {} differ in ike_proposals: the algorithms are negotiated before the peer is identified, so a peer may get algorithms that its connection forbids and be refused",
+            quoted(&first.name),
+            quoted(&other.name)
         );
         let remedy = "set the partner's remote_addresses or allowed_sources, or give both connections the same ike_proposals";
         problems.warn(Check::ProposalsDiffer, *offset, what, remedy);
@@ -482,8 +489,8 @@ fn weak_algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) 
             }
             let words: Vec<&str> = weak.into_iter().collect();
             let what = format!(
-                "connection {:?} allows weak algorithms in {key}: {}",
-                connection.name,
+                "connection {} allows weak algorithms in {key}: {}",
+                quoted(&connection.name),
                 words.join(", ")
             );
             let remedy = "remove these algorithms unless a peer supports nothing stronger";
@@ -500,8 +507,10 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         let is_v6 = target.address.is_ipv6();
         let lacks_source = config.check_source().is_none() && !places.is_proposed;
         if target.check.is_some() && (is_v6 || lacks_source) {
-            let what =
-                format!("target {:?} has a health check that this member cannot run", target.name);
+            let what = format!(
+                "target {} has a health check that this member cannot run",
+                quoted(&target.name)
+            );
             problems.add(
                 *offset,
                 what,
@@ -516,8 +525,8 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         if let Some(router) = target.behind {
             if target.delivery == Delivery::Clear {
                 let what = format!(
-                    "target {:?} is behind the router {router}, which cannot forward unencapsulated packets to it",
-                    target.name
+                    "target {} is behind the router {router}, which cannot forward unencapsulated packets to it",
+                    quoted(&target.name)
                 );
                 let remedy = "set delivery = \"gue\" and run holdfast-target on the target, or set delivery = \"nat\"";
                 problems.misfit(places, *offset, what, remedy);
@@ -525,9 +534,12 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         } else if !config.addresses.is_inside(target.address) {
             let (name, address) = (&target.name, target.address);
             let what = match config.addresses.inside_prefix_v6.filter(|_| is_v6) {
-                Some(_) => format!("target {name:?}: {address} is not within inside_prefix_ipv6"),
+                Some(_) => {
+                    format!("target {}: {address} is not within inside_prefix_ipv6", quoted(&name))
+                }
                 None => format!(
-                    "target {name:?}: {address} is not within inside_prefix {}",
+                    "target {}: {address} is not within inside_prefix {}",
+                    quoted(&name),
                     config.addresses.inside_prefix
                 ),
             };
@@ -537,15 +549,15 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         let own = config.addresses.ipv6.map(|own| IpAddr::from(own.inside));
         if is_v6 && own.is_none() {
             let what = format!(
-                "target {:?} has an IPv6 address, but the cluster has no IPv6 inside address",
-                target.name
+                "target {} has an IPv6 address, but the cluster has no IPv6 inside address",
+                quoted(&target.name)
             );
             problems.add(*offset, what, "set inside_ipv6 in [addresses]");
         }
         if target.address == config.addresses.inside || Some(target.address) == own {
             let what = format!(
-                "target {:?} has the same address as the cluster's inside address",
-                target.name
+                "target {} has the same address as the cluster's inside address",
+                quoted(&target.name)
             );
             problems.add(*offset, what, "use the target's own address");
         }
@@ -554,9 +566,9 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         let marked = target.delivery == Delivery::Marked;
         if config.agent_listen_address.is_none() && (marked || target.follows_load) {
             let what = format!(
-                "target {:?} uses GUE delivery or weight_by_load, which need the holdfast-target agent on the \
+                "target {} uses GUE delivery or weight_by_load, which need the holdfast-target agent on the \
                  target, but this member does not listen for that agent",
-                target.name
+                quoted(&target.name)
             );
             problems.add(*offset, what, "set listen in [targets]");
         }
@@ -597,8 +609,10 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems
         let Some(member) = target.member else { continue };
         if !config.cluster.join && !config.cluster.members.iter().any(|peer| peer.id == member.0) {
             let what = format!(
-                "target {:?} has member = {}, but the file lists no member {}",
-                target.name, member.0, member.0
+                "target {} has member = {}, but the file lists no member {}",
+                quoted(&target.name),
+                member.0,
+                member.0
             );
             problems.warn(
                 Check::MemberList,
@@ -609,8 +623,8 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems
         }
         if target.delivery != Delivery::Marked {
             let what = format!(
-                "target {:?} runs on a member's host, which requires GUE delivery",
-                target.name
+                "target {} runs on a member's host, which requires GUE delivery",
+                quoted(&target.name)
             );
             problems.add(*offset, what, "set delivery = \"gue\"");
         }

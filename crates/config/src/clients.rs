@@ -10,6 +10,7 @@ pub use algorithms::SelectedAlgorithms;
 pub use table::{ANDROID, APPLE, BUILT_IN, NETWORK_MANAGER, STRONGSWAN, STRONGSWAN_APP, WINDOWS};
 
 use algorithms::SupportedAlgorithms;
+use holdfast_api::quoted;
 use holdfast_ike::{Connection, LocalAuth, RemoteAuth};
 use holdfast_pki::KeyType;
 use std::collections::BTreeMap;
@@ -146,7 +147,8 @@ impl Abilities {
             NameEncoding::Ascii => format!("can log in only with the IPSec identifier @@{name}"),
         };
         Some(format!(
-            "the name {name:?} has characters outside ASCII, so {} {consequence}",
+            "the name {} has characters outside ASCII, so {} {consequence}",
+            quoted(&name),
             self.name
         ))
     }
@@ -164,7 +166,7 @@ pub fn built_in_failures(connection: &Connection, keys: &[KeyType]) -> Vec<(Stri
     }
     let describe = |(obstacle, names): (Obstacle, Vec<&str>)| {
         let names = names.join(" and ").replacen(" and ", ", ", names.len().saturating_sub(2));
-        obstacle.describe(&format!("connection {:?}: {names}", connection.name))
+        obstacle.describe(&format!("connection {}: {names}", quoted(&connection.name)))
     };
     affected.into_iter().map(describe).collect()
 }

@@ -5,6 +5,7 @@ use super::overlaps::{Index, overlapping};
 use super::read::Problems;
 use super::sections::Offsets;
 use super::{Check, Config, Prefix, Traffic};
+use holdfast_api::quoted;
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::AddressRange;
 use holdfast_member::{Connection, ServiceConfig};
@@ -76,7 +77,7 @@ impl LocalAddresses {
         add(addresses.ipv6.map(|it| it.inside.into()), "the inside address");
         addresses.inside_routers().for_each(|it| add(Some(it), "the inside gateway"));
         for target in &traffic.targets {
-            add(Some(target.address), &format!("target {:?}", target.name));
+            add(Some(target.address), &format!("target {}", quoted(&target.name)));
         }
         let mut outside = vec![range_of(addresses.outside_prefix)];
         outside.extend(traffic.outside.network.map(range_of));
@@ -172,17 +173,19 @@ impl LocalAddresses {
         let fixed = || pool.fixed.iter().find_map(|(_, it)| self.hosts.get_key_value(it));
         let remedy = "remove that address from the pool, or a peer may be assigned it";
         if let Some((host, whose)) = leased.or_else(fixed) {
-            let what = format!("pool {name:?} contains {host}, which is {whose}");
+            let what = format!("pool {} contains {host}, which is {whose}", quoted(&name));
             problems.fault(Check::PoolHasHost, offset, what, remedy);
         } else if let Some(dns) = dns.filter(|dns| pool.fixed.iter().all(|(_, it)| it != *dns)) {
-            let what = format!("pool {name:?} contains {dns}, which is its own DNS server");
+            let what =
+                format!("pool {} contains {dns}, which is its own DNS server", quoted(&name));
             problems.fault(Check::PoolHasHost, offset, what, remedy);
         } else if let Some((side, network)) = addresses_of(pool)
             .filter_map(|range| self.overlapping_network(&range))
             .find(|(side, _)| *side == "outside" || pool.on_link.is_empty())
         {
             // Members answer ARP for peers only on the inside network, and only without shards.
-            let what = format!("pool {name:?} has addresses of the {side} network {network}");
+            let what =
+                format!("pool {} has addresses of the {side} network {network}", quoted(&name));
             let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
             problems.warn(Check::LocalOverlap, offset, what, remedy);
         }
@@ -193,8 +196,10 @@ impl LocalAddresses {
         if let Some((host, whose)) =
             hosts.find(|(_, whose)| ![COMMON_ADDRESS, SERVICE_ADDRESS].contains(&whose.as_str()))
         {
-            let what =
-                format!("service {:?} has the address {host}, which is {whose}", service.name);
+            let what = format!(
+                "service {} has the address {host}, which is {whose}",
+                quoted(&service.name)
+            );
             problems.add(offset, what, "give the service an address that no host uses as its own");
         }
 
@@ -202,8 +207,10 @@ impl LocalAddresses {
         if let Some((host, whose)) = nat.and_then(|it| self.hosts.get_key_value(&IpAddr::V4(it)))
             && whose != DIRECT_NAT_ADDRESS
         {
-            let what =
-                format!("service {:?} has {host} as direct_nat, which is {whose}", service.name);
+            let what = format!(
+                "service {} has {host} as direct_nat, which is {whose}",
+                quoted(&service.name)
+            );
             let remedy =
                 "choose an unused address, so that servers can tell direct clients from peers";
             problems.add(offset, what, remedy);
@@ -218,7 +225,8 @@ impl LocalAddresses {
                 (None, None) => continue,
             };
             let name = &connection.name;
-            let what = format!("connection {name:?}: the mapped prefix {range} {collision}");
+            let what =
+                format!("connection {}: the mapped prefix {range} {collision}", quoted(&name));
             to.add(offset, what, "map to a prefix that this site does not use");
         }
     }
@@ -254,8 +262,10 @@ impl LocalAddresses {
         if let Some((range, (host, whose))) =
             with_hosts.min_by_key(|(range, (_, whose))| !is_certain(range, whose))
         {
-            let what =
-                format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
+            let what = format!(
+                "connection {}: remote_ts {range} contains {host}, which is {whose}",
+                quoted(&name)
+            );
             if is_certain(&range, whose) {
                 let remedy = "replies cannot reach a peer that uses addresses of this site: renumber one side, or correct remote_ts";
                 problems.connection_fault(Check::RemoteHasHost, name, offset, what, remedy);
@@ -276,7 +286,8 @@ impl LocalAddresses {
             Some((range, self.overlapping_network(&range).filter(is_unusual)?))
         }) {
             let what = format!(
-                "connection {name:?}: remote_ts {range} overlaps the {side} network {network}"
+                "connection {}: remote_ts {range} overlaps the {side} network {network}",
+                quoted(&name)
             );
             let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
             problems.warn(Check::LocalOverlap, offset, what, remedy);
@@ -297,7 +308,7 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
     for (index, (pool, offset)) in pools.iter().enumerate() {
         let describe = |shared: AddressRange, other: usize| {
             let other = pools.get(other).map_or("", |(other, _)| other.name.as_str());
-            format!("pool {:?} overlaps pool {other:?} in {shared}", pool.name)
+            format!("pool {} overlaps pool {} in {shared}", quoted(&pool.name), quoted(&other))
         };
         let fixed = pool.fixed.iter().map(|(_, address)| AddressRange::only(*address));
         // A reserved range may reach beyond its pool, where it has no effect.
@@ -343,7 +354,8 @@ fn check_local_ts(
     };
     if has_version(false).contains(&false) && has_version(true).contains(&false) {
         let what = format!(
-            "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
+            "connection {}: local_ts and the peers' addresses have no IP version in common",
+            quoted(&name)
         );
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
         to.connection_fault(Check::ConnectionUnusable, name, offset, what, remedy);
@@ -352,8 +364,9 @@ fn check_local_ts(
         && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))
     {
         let what = format!(
-            "connection {name:?}: local_ts contains no address to which packets are delivered, so peers can reach \
-             neither a service nor an inside host"
+            "connection {}: local_ts contains no address to which packets are delivered, so peers can reach \
+             neither a service nor an inside host",
+            quoted(&name)
         );
         let remedy = "add a service address to local_ts, or set inside_hosts or inside_gateway in [addresses]";
         to.warn(Check::NothingReachable, offset, what, remedy);

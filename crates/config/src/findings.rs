@@ -3,6 +3,7 @@
 
 use super::Check;
 use super::problem::{Problem, Warning};
+use holdfast_api::quoted;
 use holdfast_options::{Section, daemon};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -193,8 +194,8 @@ impl<'t> Problems<'t> {
         let describe = |Problem { line, what, remedy, .. }: &Problem| {
             let what = match line_starts.get(line.saturating_sub(1)).and_then(|it| entries.at(*it))
             {
-                Some((list, name)) if !what.contains(&format!("{name:?}")) => {
-                    format!("{} {name:?}: {what}", list.name)
+                Some((list, name)) if !what.contains(&quoted(&name)) => {
+                    format!("{} {}: {what}", list.name, quoted(&name))
                 }
                 _ => what.clone(),
             };

@@ -4,6 +4,7 @@
 use super::Traffic;
 use super::read::{At, Problems, Section, list, text};
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_ike::{
     Admission, Groups, Identity, Overlap, RemoteAuth, alternatives_of_restricted, normal_group,
 };
@@ -46,7 +47,11 @@ pub(super) fn groups(file: &Section<'_, '_>, of_users: UserGroups) -> Arc<Groups
         }
         if groups.insert(name.clone(), names.value).is_some() {
             let remedy = "merge the [[group]] entries; the case of a group name is ignored";
-            file.problems().add(offset, format!("the group {name:?} is defined twice"), remedy);
+            file.problems().add(
+                offset,
+                format!("the group {} is defined twice", quoted(&name)),
+                remedy,
+            );
         }
     }
     Arc::new(Groups::new(of_users, groups))
@@ -90,8 +95,9 @@ fn check_restrictions(connections: &[Connection], places: &[usize], problems: &P
         let allows_more = reaches_more || own.allow.is_some() && next.allow != own.allow;
         if allows_more && next.admission.includes_sources(&own.admission) {
             let what = format!(
-                "connection {:?}: its peers get connection {other:?} {place}, which may allow them more",
-                own.name
+                "connection {}: its peers get connection {} {place}, which may allow them more",
+                quoted(&own.name),
+                quoted(&other)
             );
             let remedy = "if that is not intended, select the peers of this connection by remote_id or groups";
             problems.warn(Check::ConnectionsOverlap, *offset, what, remedy);
@@ -110,13 +116,13 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         match remote_auth {
             RemoteAuth::Psk if has_groups => problems.add(
                 *offset,
-                format!("connection {name:?} requires a group, but peers with a pre-shared key are in no group"),
+                format!("connection {} requires a group, but peers with a pre-shared key are in no group", quoted(&name)),
                 "remove groups, or set auth to a method with certificates or users",
             ),
             RemoteAuth::Eap(_) if has_groups && !has_member && config.radius.is_empty() => problems.warn(
                 Check::GroupEmpty,
                 *offset,
-                format!("connection {name:?}: nobody can log in, because no user is in any of its groups"),
+                format!("connection {}: nobody can log in, because no user is in any of its groups", quoted(&name)),
                 "add one of these groups to a [[user]], or correct the connection's groups",
             ),
             _ => {}
@@ -125,7 +131,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             && matches!(remote_auth, RemoteAuth::Psk | RemoteAuth::Eap(_))
         {
             let what = format!(
-                "connection {name:?}: disconnect_at_expiry has no effect, because the gateway verifies no certificate of its peers"
+                "connection {}: disconnect_at_expiry has no effect, because the gateway verifies no certificate of its peers",
+                quoted(&name)
             );
             problems.warn(Check::OptionUnused, *offset, what, "remove disconnect_at_expiry");
         }
@@ -156,7 +163,7 @@ fn certificate_name(value: &DeValue<'_>) -> Result<Identity, String> {
             None => return Ok(name),
         },
     };
-    Err(format!("{text:?} is not a certificate name or pattern; {why}"))
+    Err(format!("{} is not a certificate name or pattern; {why}", quoted(&text)))
 }
 
 fn source(value: &DeValue<'_>) -> Result<AddressRange, String> {

@@ -2,6 +2,7 @@
 
 use crate::read::{Section, text};
 use crate::udp_checks::{self, is_domain_name};
+use holdfast_api::quoted;
 use holdfast_member::{Check, CheckTiming, HealthCheck, HttpCheck};
 use holdfast_options::Declaration;
 use holdfast_options::daemon::{service, target};
@@ -81,7 +82,8 @@ pub(crate) fn read(s: &Section<'_, '_>, options: &Options) -> Option<HealthCheck
 fn refuse_unused(s: &Section<'_, '_>, options: &Options, kind: Option<&Check>) {
     let refuse = |option: &Declaration, checks: &str, example: &str| {
         if let Some(offset) = s.place_of(option) {
-            let remedy = format!("set check to a value such as {example:?}, or remove {option}");
+            let remedy =
+                format!("set check to a value such as {}, or remove {option}", quoted(&example));
             s.problems().add(offset, format!("{option} applies only to {checks}"), remedy);
         }
     };
@@ -114,7 +116,10 @@ fn statuses(value: &DeValue<'_>) -> Result<Vec<(u16, u16)>, String> {
         code(first).zip(code(last)).filter(|(first, last)| first <= last)
     };
     text.split(',').map(range).collect::<Option<_>>().ok_or_else(|| {
-        format!("{text:?} is not a list of status codes from 200 to 599, such as \"200-299,401\"")
+        format!(
+            "{} is not a list of status codes from 200 to 599, such as \"200-299,401\"",
+            quoted(&text)
+        )
     })
 }
 
@@ -129,7 +134,10 @@ fn expected_text(value: &DeValue<'_>) -> Result<String, String> {
 fn host_name(value: &DeValue<'_>) -> Result<String, String> {
     let name = text(value)?;
     if !is_domain_name(&name) {
-        return Err(format!("{name:?} is not a host name such as www.example.org, without a port"));
+        return Err(format!(
+            "{} is not a host name such as www.example.org, without a port",
+            quoted(&name)
+        ));
     }
     Ok(name)
 }
@@ -140,7 +148,8 @@ fn check(value: &DeValue<'_>, host: Option<&str>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
         format!(
-            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\", \"https:443/health\", \"tls:443/www.example.org\", \"dns:53/www.example.org\" or \"udp:514\""
+            "{} is not a health check such as \"tcp:80\", \"http:80/health\", \"https:443/health\", \"tls:443/www.example.org\", \"dns:53/www.example.org\" or \"udp:514\"",
+            quoted(&text)
         )
     };
     let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;

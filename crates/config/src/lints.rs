@@ -6,6 +6,7 @@
 
 use super::read::Problems;
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_options::daemon::is_secret;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -32,7 +33,7 @@ pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
         let mut names = BTreeSet::new();
         for value in entries.iter().filter_map(|entry| entry.get_ref().get("name")) {
             if let Some(name) = value.get_ref().as_str().filter(|name| !names.insert(*name)) {
-                let what = format!("two [[{list}]] entries have the name {name:?}");
+                let what = format!("two [[{list}]] entries have the name {}", quoted(&name));
                 problems.fault(
                     Check::NameRepeated,
                     value.span().start,
@@ -55,9 +56,15 @@ fn check_value(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problem
                 problems.fault(Check::ControlCharacter, offset, what, remedy);
             } else if let Some(meant) = unmapped_ipv4(text).filter(|_| !is_secret(key)) {
                 let what = format!(
-                    "{key}: {text:?} is an IPv4-mapped IPv6 address, which never appears in a packet"
+                    "{key}: {} is an IPv4-mapped IPv6 address, which never appears in a packet",
+                    quoted(&text)
                 );
-                problems.fault(Check::MappedAddress, offset, what, format!("write {meant:?}"));
+                problems.fault(
+                    Check::MappedAddress,
+                    offset,
+                    what,
+                    format!("write {}", quoted(&meant)),
+                );
             }
         }
         DeValue::Array(items) => {

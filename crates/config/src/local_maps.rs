@@ -4,6 +4,7 @@ use super::overlaps::overlapping;
 use super::pool::bounded_list;
 use super::prefix_maps::{MAPS_MAX, sides};
 use super::read::{Problems, text};
+use holdfast_api::quoted;
 use holdfast_ipsec::{AddressRange, LocalMaps, ManyToOne, PrefixMap, TrafficSelector};
 use holdfast_member::Connection;
 use std::collections::BTreeSet;
@@ -21,7 +22,8 @@ pub(super) fn read(value: &DeValue<'_>) -> Result<LocalMaps, String> {
             }
             _ => {
                 return Err(format!(
-                    "{text:?} has two prefix lengths; use the same length on both sides, or one IPv4 address on the right"
+                    "{} has two prefix lengths; use the same length on both sides, or one IPv4 address on the right",
+                    quoted(&text)
                 ));
             }
         }
@@ -53,14 +55,19 @@ pub(super) fn check(connection: &Connection, offset: usize, problems: &Problems<
     let (name, local_ts, local_maps) =
         (&connection.name, &connection.local_ts, &connection.local_maps);
     if connection.transport && !local_maps.is_empty() {
-        let what = format!("connection {name:?}: map_local cannot be combined with transport mode");
+        let what = format!(
+            "connection {}: map_local cannot be combined with transport mode",
+            quoted(&name)
+        );
         problems.add(offset, what, "remove map_local, or use mode = \"tunnel\"");
     }
     let is_offered =
         |seen: &AddressRange| local_ts.iter().any(|it| it.addresses.intersect(seen).is_some());
     if let Some(seen) = local_maps.seen().find(|seen| !is_offered(seen)) {
-        let what =
-            format!("connection {name:?}: map_local maps to {seen}, which is outside local_ts");
+        let what = format!(
+            "connection {}: map_local maps to {seen}, which is outside local_ts",
+            quoted(&name)
+        );
         let remedy = "write the addresses that the peer sees in local_ts and on the right of ->, or remove local_ts";
         problems.add(offset, what, remedy);
     }

@@ -3,6 +3,7 @@
 
 use super::Addresses;
 use super::read::Problems;
+use holdfast_api::quoted;
 use holdfast_datapath::MappedPort;
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +26,7 @@ pub(super) fn mapped_port(text: &str) -> Result<MappedPort, String> {
         };
         (port != 0 && served != 0).then_some(MappedPort { service, port, served })
     };
-    read().ok_or_else(|| format!("{text:?} is not {FORM}"))
+    read().ok_or_else(|| format!("{} is not {FORM}", quoted(&text)))
 }
 
 /// Checks that the port mappings name only service addresses and do not conflict with each other.

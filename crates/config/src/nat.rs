@@ -6,6 +6,7 @@ use super::prefix_maps::is_unicast;
 use super::read::{Problems, Section, parsed, text};
 use super::sections::{ADDRESS, Offsets};
 use super::{Addresses, Check, Traffic};
+use holdfast_api::quoted;
 use holdfast_ipsec::AddressRange;
 use holdfast_member::{Connection, Delivery, NatConfig, ServiceConfig, SourceNat};
 use holdfast_options::daemon::nat as options;
@@ -58,9 +59,7 @@ fn host_ports(value: &DeValue<'_>) -> Result<RangeInclusive<u16>, String> {
     let port = |text: &str| text.trim().parse::<u16>().ok();
     let range = text.split_once('-').and_then(|(first, last)| Some(port(first)?..=port(last)?));
     range.filter(|it| *it.start() >= HOST_PORT_MIN && it.len() >= HOST_PORTS_MIN).ok_or_else(|| {
-        format!(
-            "{text:?} is not a range of at least {HOST_PORTS_MIN} ports from {HOST_PORT_MIN} up, such as \"61000-65535\""
-        )
+        format!("{} is not a range of at least {HOST_PORTS_MIN} ports from {HOST_PORT_MIN} up, such as \"61000-65535\"", quoted(&text))
     })
 }
 
@@ -102,8 +101,8 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
             && services().all(|it| it.check.is_none())
         {
             let what = format!(
-                "target {:?} is behind a router and has no health check, so it gets flows even while it is down",
-                target.name
+                "target {} is behind a router and has no health check, so it gets flows even while it is down",
+                quoted(&target.name)
             );
             problems.warn(Check::TargetUnchecked, *offset, what, "set check, such as \"tcp:80\"");
         }
@@ -111,8 +110,8 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
             || services().any(|it| it.addresses.iter().any(IpAddr::is_ipv6));
         if target.address.is_ipv6() || serves_v6 {
             let what = format!(
-                "target {:?} has or serves an IPv6 address, but NAT delivery supports only IPv4",
-                target.name
+                "target {} has or serves an IPv6 address, but NAT delivery supports only IPv4",
+                quoted(&target.name)
             );
             let remedy = "use the target's IPv4 address in a [[service]] without IPv6 addresses, or choose another delivery";
             problems.add(*offset, what, remedy);
@@ -139,7 +138,7 @@ fn other_use(traffic: &Traffic, address: Ipv4Addr) -> Option<&'static str> {
 }
 
 fn check_connection(own: &Addresses, connection: &Connection, offset: usize, to: &Problems<'_>) {
-    let about = |what: &str| format!("connection {:?}: source_nat {what}", connection.name);
+    let about = |what: &str| format!("connection {}: source_nat {what}", quoted(&connection.name));
     if let SourceNat::Only(listed) = &connection.source_nat
         && let Some(address) = listed.iter().find(|it| !own.nat_addresses().contains(it))
     {

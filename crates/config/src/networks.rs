@@ -4,6 +4,7 @@
 use super::read::Problems;
 use super::sections::Offsets;
 use super::{Addresses, Check, MovedBy, Port, Prefix, Traffic};
+use holdfast_api::quoted;
 use holdfast_member::Delivery;
 use std::net::Ipv4Addr;
 
@@ -105,8 +106,8 @@ fn moved_by_cloud(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     for (target, offset) in config.targets.iter().zip(&places.targets) {
         if target.delivery == Delivery::Clear {
             let what = format!(
-                "target {:?} is reached by its MAC address, which a network that forwards by IP address ignores",
-                target.name
+                "target {} is reached by its MAC address, which a network that forwards by IP address ignores",
+                quoted(&target.name)
             );
             problems.warn(
                 Check::TargetUnreachable,

@@ -3,6 +3,7 @@
 use super::Traffic;
 use super::read::{At, Problems, Section, text};
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_eap::normal_name;
 use holdfast_ike::{Identity, LocalAuth, RemoteAuth, shadowed_connections};
 use holdfast_member::Connection;
@@ -60,19 +61,24 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             connection.remote_identity.as_ref().and_then(|id| unsupported_notation(id, is_login))
         {
             let what = format!(
-                "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
+                "connection {}: remote_id {} is not understood, so it is compared as a literal name",
+                quoted(&name),
+                quoted(&id)
             );
             problems.connection_fault(Check::IdentityInvalid, name, *offset, what, why);
         }
         if let Some(limit) = connection.remote_identity.as_ref().and_then(Identity::exceeded_limit)
         {
-            let what = format!("connection {name:?} has a remote_id of more than {limit} bytes");
+            let what =
+                format!("connection {} has a remote_id of more than {limit} bytes", quoted(&name));
             problems.connection_fault(Check::ValueTooLong, name, *offset, what, SHORTER_IDENTITY);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         if is_login && config.users.is_empty() && config.radius.is_empty() {
-            let what =
-                format!("connection {name:?}: nobody can log in, because no users are configured");
+            let what = format!(
+                "connection {}: nobody can log in, because no users are configured",
+                quoted(&name)
+            );
             let remedy =
                 "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry";
             problems.warn(Check::UserMissing, *offset, what, remedy);
@@ -83,7 +89,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             && !users.contains(&normal_name(&id.to_string()))
         {
             let what = format!(
-                "connection {name:?}: nobody can log in, because remote_id {id} is not a user"
+                "connection {}: nobody can log in, because remote_id {id} is not a user",
+                quoted(&name)
             );
             problems.warn(
                 Check::UserMissing,
@@ -94,7 +101,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         }
         if is_login && connection.local_auth == LocalAuth::Psk {
             let what = format!(
-                "connection {name:?}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway"
+                "connection {}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway",
+                quoted(&name)
             );
             warn(
                 Check::KeyShared,
@@ -109,7 +117,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             .filter(|id| is_certified && is_impossible_in_certificate(id))
         {
             let what = format!(
-                "connection {name:?}: remote_id {id} is a type of identity that certificates cannot contain"
+                "connection {}: remote_id {id} is a type of identity that certificates cannot contain",
+                quoted(&name)
             );
             warn(
                 Check::IdentityInvalid,
@@ -119,7 +128,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         }
         if connection.remote_identity.is_none() && is_keyed {
             let what = format!(
-                "connection {name:?} has no remote_id, so anyone who knows its pre-shared key can claim the identity of any of its peers"
+                "connection {} has no remote_id, so anyone who knows its pre-shared key can claim the identity of any of its peers",
+                quoted(&name)
             );
             warn(
                 Check::IdentityOpen,
@@ -139,8 +149,10 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let hidden = shadowed_connections(connections).into_iter();
     for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
         let what = format!(
-            "connection {name:?} is never used: all its peers are assigned to connection {winner:?}, which matches \
-             the same peers and takes precedence"
+            "connection {} is never used: all its peers are assigned to connection {}, which matches \
+             the same peers and takes precedence",
+            quoted(&name),
+            quoted(&winner)
         );
         let remedy = "give one of the two connections its own remote_id, groups, key, CA or common address, or remove one";
         problems.connection_fault(Check::ConnectionShadowed, name, offset, what, remedy);
@@ -186,12 +198,12 @@ fn check_eap_gateway_auth(connections: &[Connection], places: &[usize], problems
             " if they use IKE algorithms that both connections allow"
         };
         let what = format!(
-            "connection {:?}: clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
+            "connection {}: clients that expect its pre-shared key will reject the gateway{address}{algorithms}, \
              because the gateway must authenticate itself before it knows the EAP user, and therefore uses the {} of \
-             connection {:?}, which matches the same clients",
-            connection.name,
+             connection {}, which matches the same clients",
+            quoted(&connection.name),
             if has_key(winner) { "pre-shared key" } else { "certificate" },
-            winner.name
+            quoted(&winner.name)
         );
         let remedy = "give both connections the same local_auth and key, or separate common addresses, or set \
                       remote_id to the IKE identity that these clients send";
@@ -215,12 +227,14 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
             problems.fault(
                 Check::IdentityInvalid,
                 offset,
-                format!("local_id {text:?} is a wildcard"),
+                format!("local_id {} is a wildcard", quoted(&text)),
                 remedy,
             );
         } else if let Some((id, why)) = unsupported_notation(identity, false) {
-            let what =
-                format!("local_id {id:?} is not understood, so it is compared as a literal name");
+            let what = format!(
+                "local_id {} is not understood, so it is compared as a literal name",
+                quoted(&id)
+            );
             problems.fault(Check::IdentityInvalid, offset, what, why);
         }
     }
@@ -243,8 +257,9 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
         });
         if let Some((_, other)) = others.map(|(place, it)| (place, &it.name)).min() {
             let what = format!(
-                "connection {:?} has the same pre-shared key as connection {other:?}, so peers of that connection can claim its remote_id",
-                connection.name
+                "connection {} has the same pre-shared key as connection {}, so peers of that connection can claim its remote_id",
+                quoted(&connection.name),
+                quoted(&other)
             );
             problems.warn(Check::KeyShared, *offset, what, "give each peer its own key");
         }

@@ -7,6 +7,7 @@ use super::machine::Machine;
 use super::prefix::addresses;
 use super::read::{Section, list, parsed, text};
 use super::shards::{WholePool, per_shard};
+use holdfast_api::quoted;
 use holdfast_ike::{AddressPool, Identity};
 use holdfast_ipsec::{AddressRange, RangeWidths};
 use holdfast_options::daemon::pool as options;
@@ -104,15 +105,18 @@ pub(super) fn proxied_networks(own: &Addresses) -> Vec<AddressRange> {
 fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
     let text = text(value)?;
     if let Some((first, last)) = text.split_once('-') {
-        let form = |_| format!("{text:?} is not {FORM}");
+        let form = |_| format!("{} is not {FORM}", quoted(&text));
         let ends = (first.trim().parse().map_err(form)?, last.trim().parse().map_err(form)?);
         let range = match ends {
             (IpAddr::V4(first), IpAddr::V4(last)) => AddressRange::V4(first, last),
             (IpAddr::V6(first), IpAddr::V6(last)) => AddressRange::V6(first, last),
-            _ => return Err(format!("{text:?} mixes an IPv4 and an IPv6 address")),
+            _ => return Err(format!("{} mixes an IPv4 and an IPv6 address", quoted(&text))),
         };
         return if range.is_empty() {
-            Err(format!("the range {text:?} ends before it begins; write the lower address first"))
+            Err(format!(
+                "the range {} ends before it begins; write the lower address first",
+                quoted(&text)
+            ))
         } else {
             Ok(range)
         };
@@ -157,7 +161,7 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
     };
     let plain = name.trim_matches('.');
     if plain.len() > DOMAIN_BYTES_MAX || !plain.split('.').all(is_label) {
-        return Err(format!("{name:?} is not a domain name such as corp.example"));
+        return Err(format!("{} is not a domain name such as corp.example", quoted(&name)));
     }
     Ok(plain.to_owned())
 }

@@ -7,6 +7,7 @@ use super::prefix::network_v4;
 use super::read::{Problems, Section, default_number, integer, list, parsed, text, word};
 use super::sections::{ADDRESS, Offsets, from_str};
 use super::{Dpdk, Driver, Hugepages, Idle, Local, Port, Traffic};
+use holdfast_api::quoted;
 use holdfast_crypto::Level;
 use holdfast_dpdk_types::Device;
 use holdfast_options::Declaration;
@@ -126,7 +127,7 @@ fn port(
 fn check_device(port: &Port, problem: impl Fn(String, &str)) {
     let Some(name) = port.shared_interface() else {
         if port.driver != Driver::Auto {
-            let what = format!("driver is set, but {:?} is a DPDK device", port.device);
+            let what = format!("driver is set, but {} is a DPDK device", quoted(&port.device));
             problem(what, "remove driver, or set device to the name of a kernel interface");
         }
         let is_af_xdp = port.device.parse::<Device>().is_ok_and(|device| device.is_af_xdp());

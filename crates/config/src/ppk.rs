@@ -6,6 +6,7 @@ use super::read::{At, Section, flag, text};
 use super::sections::Origin;
 use super::users::optional_line;
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_ike::Ppk;
 use holdfast_member::Connection;
 use holdfast_options::daemon::connection as options;
@@ -68,7 +69,9 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
         let (first, key) = *known.entry(&ppk.id).or_insert((name, &ppk.key));
         if *key != ppk.key {
             let what = format!(
-                "connections {first:?} and {name:?} have the same ppk_id for different PPKs"
+                "connections {} and {} have the same ppk_id for different PPKs",
+                quoted(&first),
+                quoted(&name)
             );
             problems.add(*offset, what, "give each PPK its own ppk_id");
         }

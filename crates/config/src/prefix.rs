@@ -2,6 +2,7 @@
 //! selectors.
 
 use super::read::text;
+use holdfast_api::quoted;
 use holdfast_ipsec::AddressRange;
 use holdfast_options::prefix::parse;
 use ipnet::{IpNet, Ipv4Net};
@@ -13,7 +14,7 @@ use toml::de::DeValue;
 /// Returns a message that describes the mistake and suggests a correct form.
 pub fn parse_prefix(text: &str) -> Result<Ipv4Net, String> {
     let Some(IpNet::V4(prefix)) = parse(text) else {
-        return Err(format!("{text:?} is not a prefix such as 192.0.2.0/24"));
+        return Err(format!("{} is not a prefix such as 192.0.2.0/24", quoted(&text)));
     };
     refuse_host_bits(text, prefix.into()).map(|_| prefix)
 }
@@ -21,14 +22,14 @@ pub fn parse_prefix(text: &str) -> Result<Ipv4Net, String> {
 /// Parses an IPv4 or IPv6 prefix, or a single address.
 pub(super) fn network(text: &str) -> Result<IpNet, String> {
     let example = if text.contains(':') { "2001:db8:1::/64" } else { "192.0.2.0/24" };
-    let prefix =
-        parse(text).ok_or_else(|| format!("{text:?} is not a prefix such as {example}"))?;
+    let prefix = parse(text)
+        .ok_or_else(|| format!("{} is not a prefix such as {example}", quoted(&text)))?;
     refuse_host_bits(text, prefix)
 }
 
 fn refuse_host_bits(text: &str, prefix: IpNet) -> Result<IpNet, String> {
     let meant = prefix.trunc();
-    let mistake = || format!("{text:?} has host bits set; did you mean {meant}?");
+    let mistake = || format!("{} has host bits set; did you mean {meant}?", quoted(&text));
     (prefix == meant).then_some(prefix).ok_or_else(mistake)
 }
 
@@ -39,7 +40,7 @@ pub(super) fn network_v4(value: &DeValue<'_>) -> Result<Ipv4Net, String> {
 pub(super) fn network_v6(value: &DeValue<'_>) -> Result<holdfast_datapath::Prefix, String> {
     let text = text(value)?;
     let IpNet::V6(prefix) = network(&text)? else {
-        return Err(format!("{text:?} is not an IPv6 prefix such as 2001:db8::/64"));
+        return Err(format!("{} is not an IPv6 prefix such as 2001:db8::/64", quoted(&text)));
     };
     Ok(holdfast_datapath::Prefix { address: prefix.addr().into(), length: prefix.prefix_len() })
 }

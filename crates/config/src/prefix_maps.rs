@@ -4,6 +4,7 @@ use super::collisions::is_catch_all;
 use super::overlaps::{Index, overlapping};
 use super::prefix::addresses;
 use super::read::{Problems, Section, list, text};
+use holdfast_api::quoted;
 use holdfast_ipsec::{AddressRange, PrefixMap};
 use holdfast_member::Connection;
 use holdfast_options::daemon::connection as options;
@@ -30,7 +31,10 @@ pub(super) fn read(s: &Section<'_, '_>) -> Vec<PrefixMap> {
 fn prefix_map(text: &str) -> Result<PrefixMap, String> {
     let (peer, mapped) = sides(text)?;
     if peer.span() != mapped.span() {
-        return Err(format!("{text:?} has two prefix lengths; use the same length on both sides"));
+        return Err(format!(
+            "{} has two prefix lengths; use the same length on both sides",
+            quoted(&text)
+        ));
     }
     Ok(PrefixMap { peer, mapped })
 }
@@ -38,15 +42,19 @@ fn prefix_map(text: &str) -> Result<PrefixMap, String> {
 /// Parses the prefixes on the left and on the right of `->`.
 pub(super) fn sides(text: &str) -> Result<(AddressRange, AddressRange), String> {
     let (from, to) = text.split_once("->").ok_or_else(|| {
-        format!("{text:?} is not a mapping such as \"192.168.1.0/24 -> 10.201.1.0/24\"")
+        format!("{} is not a mapping such as \"192.168.1.0/24 -> 10.201.1.0/24\"", quoted(&text))
     })?;
     let (from, to) = (addresses(from.trim())?, addresses(to.trim())?);
     if from.first().is_ipv6() != to.first().is_ipv6() {
-        return Err(format!("{text:?} mixes IPv4 and IPv6; use one IP version on both sides"));
+        return Err(format!(
+            "{} mixes IPv4 and IPv6; use one IP version on both sides",
+            quoted(&text)
+        ));
     }
     if !is_unicast(to) {
         return Err(format!(
-            "{text:?} maps to addresses that hosts cannot have; use a private prefix"
+            "{} maps to addresses that hosts cannot have; use a private prefix",
+            quoted(&text)
         ));
     }
     Ok((from, to))
@@ -68,7 +76,11 @@ pub(super) fn is_unicast(range: AddressRange) -> bool {
 pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     for (connection, offset) in connections.iter().zip(places) {
         if let Some((what, remedy)) = contradiction(connection) {
-            problems.add(*offset, format!("connection {:?}: {what}", connection.name), remedy);
+            problems.add(
+                *offset,
+                format!("connection {}: {what}", quoted(&connection.name)),
+                remedy,
+            );
         }
     }
     check_between_connections(connections, places, problems);
@@ -160,12 +172,12 @@ fn check_between_connections(
                 && let Some((connection, offset)) = connections.get(own).zip(places.get(own))
             {
                 let whose = match &other.pool {
-                    Some(pool) => format!("pool {:?}", pool.name),
-                    None => format!("connection {:?}", other.name),
+                    Some(pool) => format!("pool {}", quoted(&pool.name)),
+                    None => format!("connection {}", quoted(&other.name)),
                 };
                 let what = format!(
-                    "connection {:?}: map_remote maps to {shared}, which {whose} also uses",
-                    connection.name
+                    "connection {}: map_remote maps to {shared}, which {whose} also uses",
+                    quoted(&connection.name)
                 );
                 let remedy = "map to an unused prefix; only a backup tunnel, with the same remote_ts \
                               and map_remote and with another metric or the same site, may share it";

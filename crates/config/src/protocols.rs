@@ -1,5 +1,6 @@
 //! Parses the IP protocols and port ranges of services and access rules.
 
+use holdfast_api::quoted;
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 
@@ -22,7 +23,7 @@ pub(super) fn protocol(text: &str) -> Result<u8, String> {
     let named = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|it| it.1);
     named.or_else(|| text.parse().ok().filter(|number| *number > 0)).ok_or_else(|| {
         let names = NAMES.map(|(name, _)| name).join(", ");
-        format!("{text:?} is not a protocol; use {names} or a number from 1 to 255")
+        format!("{} is not a protocol; use {names} or a number from 1 to 255", quoted(&text))
     })
 }
 
@@ -37,6 +38,9 @@ pub(super) fn port_range(text: &str) -> Result<(u16, u16), String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = first.trim().parse().ok().zip(last.trim().parse().ok());
     range.filter(|(first, last)| (1..=*last).contains(first)).ok_or_else(|| {
-        format!("{text:?} is not a port from 1 to 65535 or an ascending range such as 8000-8010")
+        format!(
+            "{} is not a port from 1 to 65535 or an ascending range such as 8000-8010",
+            quoted(&text)
+        )
     })
 }

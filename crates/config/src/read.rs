@@ -3,6 +3,7 @@
 
 use super::aliases::{self, Alias};
 pub(super) use super::findings::Problems;
+use holdfast_api::quoted;
 use holdfast_options::{Declaration, Kind, Preset, Section as Declared, Setter, Value};
 use std::cell::RefCell;
 use std::sync::LazyLock;
@@ -138,7 +139,7 @@ impl<'p, 'i> Section<'p, 'i> {
         if !self.has(option) {
             let key = option.name;
             self.ask(key);
-            let what = format!("{} lacks the required option {key:?}", self.name());
+            let what = format!("{} lacks the required option {}", self.name(), quoted(&key));
             self.problems.add(self.offset, what, "");
             return None;
         }
@@ -349,7 +350,7 @@ impl<'p, 'i> Section<'p, 'i> {
                 continue;
             }
             let noun = if kind.is_empty() { "section" } else { "option" };
-            let what = format!("unknown {noun} {name:?} in {section}");
+            let what = format!("unknown {noun} {} in {section}", quoted(&name));
             let remedy =
                 if self.problems.is_full() { String::new() } else { nearest(name, kind, &asked) };
             self.problems.add(key.span().start, what, remedy);
@@ -367,7 +368,9 @@ pub(super) fn nearest(name: &str, section: &str, known: &[&str]) -> String {
     let candidates = known.iter().filter(|_| name.len() <= KEY_BYTES_MAX);
     let best = candidates.max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     match best {
-        Some(best) if likeness(best) >= SIMILARITY_MIN => format!("did you mean {best:?}?"),
+        Some(best) if likeness(best) >= SIMILARITY_MIN => {
+            format!("did you mean {}?", quoted(&best))
+        }
         _ => format!("valid names are {}", known.join(", ")),
     }
 }
@@ -387,7 +390,7 @@ pub(super) fn parsed<T: std::str::FromStr>(
 ) -> impl Fn(&DeValue<'_>) -> Result<T, String> {
     move |value| {
         let text = text(value)?;
-        text.parse().map_err(|_| format!("{text:?} is not {form}"))
+        text.parse().map_err(|_| format!("{} is not {form}", quoted(&text)))
     }
 }
 
@@ -472,7 +475,7 @@ pub(super) fn one_or_more<'i, T>(
 }
 
 fn must_be_one_of(words: impl Iterator<Item = &'static str>) -> String {
-    let mut words: Vec<_> = words.map(|word| format!("{word:?}")).collect();
+    let mut words: Vec<_> = words.map(|word| quoted(&word)).collect();
     let last = words.pop().unwrap_or_default();
     format!("must be {} or {last}", words.join(", "))
 }

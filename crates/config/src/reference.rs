@@ -5,6 +5,7 @@ mod declared;
 mod tests;
 
 use super::shared::Document;
+use holdfast_api::quoted;
 use holdfast_options::{Content, Declaration, Kind, Preset, Section, agent, daemon};
 use holdfast_testbed::reference_pages::cell;
 use std::fmt::Write;
@@ -99,8 +100,10 @@ impl Row {
             Kind::Integer(..) => ("integer", vec![range]),
             Kind::Volume(_) => ("integer", vec![format!("{least} or more, or 0")]),
             Kind::Integers(..) => ("list of integers", vec![range]),
-            Kind::IntegerOr(.., word) => ("integer or string", vec![range, format!("or {word:?}")]),
-            Kind::Keyword(words) => ("keyword", words.iter().map(|it| format!("{it:?}")).collect()),
+            Kind::IntegerOr(.., word) => {
+                ("integer or string", vec![range, format!("or {}", quoted(&word))])
+            }
+            Kind::Keyword(words) => ("keyword", words.iter().map(|it| quoted(&it)).collect()),
             Kind::Text => (if is_path { "path" } else { "string" }, vec![]),
             Kind::Texts => ("list of strings", vec![]),
             Kind::TextOrTexts => ("string or list of strings", vec![]),
@@ -118,7 +121,7 @@ impl Row {
             Preset::Empty => fixed(if option.kind == Kind::Table { &"{}" } else { &"[]" }),
             Preset::Flag(flag) => fixed(&flag),
             Preset::Number(number) => fixed(&number),
-            Preset::Word(word) => fixed(&format!("{word:?}")),
+            Preset::Word(word) => fixed(&quoted(&word)),
             Preset::Derived(prose) => (prose.to_owned(), None),
             Preset::Sampled(prose, value) => (prose.to_owned(), Some(value.to_owned())),
         };

@@ -3,6 +3,7 @@
 use super::overlaps::nested;
 use super::read::Problems;
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange};
 use holdfast_member::Connection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +31,12 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
         let (name, other) = (&narrow.name, &wide.name);
         let relation = if whole.covers(&part) { "lies within" } else { "overlaps" };
         let what = format!(
-            "the network {part} of connection {name:?} {relation} {whole} of connection {other:?}, so peers of \
-             {other:?} cannot use addresses in the smaller network, even while {name:?} has no tunnel"
+            "the network {part} of connection {} {relation} {whole} of connection {}, so peers of \
+             {} cannot use addresses in the smaller network, even while {} has no tunnel",
+            quoted(&name),
+            quoted(&other),
+            quoted(&other),
+            quoted(&name)
         );
         let is_contested = is_partner(narrow)
             && is_partner(wide)
@@ -83,8 +88,9 @@ fn equal_routes(
             && reported.insert(BTreeSet::from([&own.name, &other.name]))
         {
             let what = format!(
-                "connections {:?} and {:?} have the same remote network {network}, but not the same site",
-                other.name, own.name
+                "connections {} and {} have the same remote network {network}, but not the same site",
+                quoted(&other.name),
+                quoted(&own.name)
             );
             let remedy = "if both lead to the same partner, set routing and the same site in both; otherwise \
                           give each its own remote_ts or a map_remote";
@@ -156,9 +162,10 @@ fn equal_networks(
         {
             reported.insert(*index);
             let what = format!(
-                "connections {:?} and {:?} have the same remote network {network} and the same metric, so peers \
+                "connections {} and {} have the same remote network {network} and the same metric, so peers \
                  that request the whole network take each other's traffic",
-                other.name, own.name
+                quoted(&other.name),
+                quoted(&own.name)
             );
             let remedy = "give each site its own remote_ts or a map_remote, or give a backup tunnel a higher \
                           metric; peers that each request their own address are not affected";

@@ -7,6 +7,7 @@ use super::read::{At, Section, integer, list, one_or_more, parsed, text};
 use super::sections::{ADDRESS, ANY_ADDRESS, Offsets, Origin};
 use super::users;
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Link, Routing};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -147,14 +148,15 @@ fn per_version<T>(mut all: Vec<T>, address: fn(&T) -> IpAddr) -> Result<Vec<T>, 
 fn link(value: &DeValue<'_>) -> Result<Link, String> {
     let text = text(value)?;
     let local = holdfast_options::prefix::parse(&text).ok_or_else(|| {
-        format!("{text:?} is not an address with a prefix length, such as 169.254.10.2/30")
+        format!("{} is not an address with a prefix length, such as 169.254.10.2/30", quoted(&text))
     })?;
     let address = unicast(local.addr())?;
     let is_reserved =
         address == local.network() || address.is_ipv4() && address == local.broadcast();
     if is_reserved && local.prefix_len().saturating_add(1) < local.max_prefix_len() {
         return Err(format!(
-            "{text:?} is the link's network or broadcast address; write the gateway's own address"
+            "{} is the link's network or broadcast address; write the gateway's own address",
+            quoted(&text)
         ));
     }
     Ok(Link::new(local))

@@ -20,6 +20,7 @@ use super::{
 use super::{access_rules, check, lints, nat, routing, services, shards, users};
 use addresses::addresses;
 use connections::{KnownServices, connection};
+use holdfast_api::quoted;
 use holdfast_datapath::{Affinity, DontFragment, FlowLabel, TunnelRules};
 use holdfast_ike::Identity;
 use holdfast_member::Takeback;
@@ -482,7 +483,8 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     let level = s.get(options::log::LEVEL, |value| {
         let filter = text(value)?;
         let understood = tracing_subscriber::EnvFilter::try_new(&filter);
-        understood.map_err(|_| format!("{filter:?} is not a log level such as \"info\""))?;
+        understood
+            .map_err(|_| format!("{} is not a log level such as \"info\"", quoted(&filter)))?;
         Ok(filter)
     });
     let format = s.keyword(options::log::FORMAT, FORMATS).value;

@@ -9,6 +9,7 @@ use super::protocols::{WITH_PORTS, port_range, protocol};
 use super::read::{At, Section, flag, integer, list, parsed, text, word};
 use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets};
 use super::{Addresses, health_checks, target_id};
+use holdfast_api::quoted;
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
 use holdfast_member::limits::{BACKENDS_MAX, SERVICES_MAX};
@@ -138,7 +139,7 @@ fn service(
     let name = name.filter(|_| !is_invalid)?.value;
     let id = service_id(&name);
     let problem = |offset, what: &str, remedy: &str| {
-        problems.add(offset, format!("service {name:?} {what}"), remedy);
+        problems.add(offset, format!("service {} {what}", quoted(&name)), remedy);
     };
 
     let mut addresses = match addresses {
@@ -188,7 +189,8 @@ fn service(
     for Listed { name, weight, is_backup } in &listed {
         match targets.get(name.as_str()) {
             None => {
-                let what = format!("lists {name:?}, but there is no [[target]] with that name");
+                let what =
+                    format!("lists {}, but there is no [[target]] with that name", quoted(&name));
                 problem(
                     offset,
                     &what,
@@ -196,7 +198,11 @@ fn service(
                 );
             }
             Some(_) if !seen.insert(name) => {
-                problem(offset, &format!("lists target {name:?} twice"), "remove one entry");
+                problem(
+                    offset,
+                    &format!("lists target {} twice", quoted(&name)),
+                    "remove one entry",
+                );
             }
             Some(target) => backends.push(Backend {
                 id: Backend::id_of(id, target.id),
@@ -231,12 +237,16 @@ pub(super) fn is_name(text: &str) -> bool {
 fn name(value: &DeValue<'_>) -> Result<String, String> {
     let name = text(value)?;
     if name == DEFAULT_SERVICE {
-        return Err(format!("{name:?} is reserved for the default service; choose another name"));
+        return Err(format!(
+            "{} is reserved for the default service; choose another name",
+            quoted(&name)
+        ));
     }
     if !is_name(&name) || name.len() > NAME_BYTES_MAX {
         return Err(format!(
-            "{name:?} is not a service name; use at most {NAME_BYTES_MAX} letters, digits, \
-             hyphens, underscores and dots, with at least one letter"
+            "{} is not a service name; use at most {NAME_BYTES_MAX} letters, digits, \
+             hyphens, underscores and dots, with at least one letter",
+            quoted(&name)
         ));
     }
     Ok(name)
@@ -280,7 +290,7 @@ fn listed_target(value: &DeValue<'_>) -> Result<Listed, String> {
             "name" => name = Some(text(value).map_err(wrong)?),
             "weight" => weight = Some(integer(options::target::WEIGHT)(value).map_err(wrong)?),
             "backup" => is_backup = flag(value).map_err(wrong)?,
-            _ => return Err(format!("unknown option {key:?}; {FORM}")),
+            _ => return Err(format!("unknown option {}; {FORM}", quoted(&key))),
         }
     }
     Ok(Listed { name: name.ok_or(FORM)?, weight, is_backup })

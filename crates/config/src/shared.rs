@@ -314,7 +314,8 @@ impl Document {
         } else if bytes > SETTING_BYTES_MAX {
             let largest = shown_name(largest);
             format!(
-                "the setting {largest:?} has {bytes} bytes including the files it names, and the limit is {SETTING_BYTES_MAX}"
+                "the setting {} has {bytes} bytes including the files it names, and the limit is {SETTING_BYTES_MAX}",
+                holdfast_api::quoted(&largest)
             )
         } else if total > SETTINGS_BYTES_MAX {
             format!(

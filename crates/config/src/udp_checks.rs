@@ -1,5 +1,6 @@
 //! Parses the arguments of the health checks that use UDP.
 
+use holdfast_api::quoted;
 use holdfast_member::Check;
 
 /// The limits on a domain name in text form and on each of its labels (RFC 1035 section 2.3.4).
@@ -24,7 +25,10 @@ pub(crate) fn dns(port: u16, name: &str) -> Result<Check, String> {
     if name == "." || is_domain_name(name) {
         return Ok(Check::Dns { port, name: name.to_owned() });
     }
-    Err(format!("{name:?} in the DNS health check is not a domain name such as www.example.org"))
+    Err(format!(
+        "{} in the DNS health check is not a domain name such as www.example.org",
+        quoted(&name)
+    ))
 }
 
 /// Parses the part after the port in the health check `udp:PORT`, `udp:PORT/PAYLOAD` or
@@ -33,8 +37,9 @@ pub(crate) fn udp(port: u16, arguments: Option<&str>) -> Result<Check, String> {
     let bytes = |digits: &str| {
         hex::decode(digits).ok().filter(|bytes| bytes.len() <= PAYLOAD_BYTES_MAX).ok_or_else(|| {
             format!(
-                "{digits:?} in the UDP health check is not a hexadecimal string of at most \
-                 {PAYLOAD_BYTES_MAX} bytes, as in \"udp:7/70696e67/70696e67\""
+                "{} in the UDP health check is not a hexadecimal string of at most \
+                 {PAYLOAD_BYTES_MAX} bytes, as in \"udp:7/70696e67/70696e67\"",
+                quoted(&digits)
             )
         })
     };

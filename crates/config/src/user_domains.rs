@@ -4,6 +4,7 @@
 use super::Traffic;
 use super::read::Problems;
 use crate::Check;
+use holdfast_api::quoted;
 use holdfast_eap::{Offer, UserNames};
 use holdfast_ike::{Identity, RemoteAuth};
 use holdfast_member::Connection;
@@ -48,7 +49,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             Some((what, remedy))
         };
         if let Some(id) = &connection.remote_identity {
-            let subject = format!("connection {:?}: remote_id", connection.name);
+            let subject = format!("connection {}: remote_id", quoted(&connection.name));
             if let Some((what, remedy)) = with_domain(&subject, id) {
                 problems.warn(Check::IdentityDomain, *offset, what, remedy);
             }
@@ -56,7 +57,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         // One warning is enough for a pool, which may have thousands of names.
         if let Some(pool) = connection.pool.as_ref().filter(|pool| pools.insert(pool.name.as_str()))
         {
-            let subject = format!("pool {:?}: the fixed address of", pool.name);
+            let subject = format!("pool {}: the fixed address of", quoted(&pool.name));
             let first = pool.fixed.iter().find_map(|(id, _)| with_domain(&subject, id));
             if let Some((what, remedy)) = first {
                 problems.warn(Check::IdentityDomain, *offset, what, remedy);

@@ -7,6 +7,7 @@ use super::groups::{self, UserGroups};
 use super::read::{At, Section, parsed, text};
 use super::sections::{Origin, path_in};
 use super::{Check, RADIUS_MAX, USERS_MAX, Users};
+use holdfast_api::quoted;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::Server;
 use holdfast_eap::{Account, PasswordHash, normal_name};
@@ -40,9 +41,17 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<(Users
                 memberships.extend((!groups.is_empty()).then(|| (name.clone(), groups)));
                 if users.insert(name.clone(), account).is_some() {
                     let remedy = "remove or rename one of the [[user]] entries";
-                    problems.add(offset, format!("the user {name:?} is defined twice"), remedy);
+                    problems.add(
+                        offset,
+                        format!("the user {} is defined twice", quoted(&name)),
+                        remedy,
+                    );
                 } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
-                    let what = format!("the users {other:?} and {name:?} count as the same name");
+                    let what = format!(
+                        "the users {} and {} count as the same name",
+                        quoted(&other),
+                        quoted(&name)
+                    );
                     let remedy = "remove or rename one of the users, because case and surrounding spaces are ignored";
                     problems.fault(Check::NameRepeated, offset, what, remedy);
                 }
@@ -84,7 +93,7 @@ fn password(s: &Section<'_, '_>, origin: Origin<'_>, name: &str) -> Option<Passw
     });
     if s.has(NT_HASH) {
         for offset in [PASSWORD, PASSWORD_FILE].into_iter().filter_map(|it| s.place_of(it)) {
-            let what = format!("user {name:?} has both a password and {NT_HASH}");
+            let what = format!("user {} has both a password and {NT_HASH}", quoted(&name));
             s.problems().add(offset, what, "remove one of the two options");
         }
         return hash.map(|at| at.value);
@@ -92,8 +101,10 @@ fn password(s: &Section<'_, '_>, origin: Origin<'_>, name: &str) -> Option<Passw
 
     let At { value: password, offset } = line(s, origin, [PASSWORD, PASSWORD_FILE])?;
     if password.chars().count() > PASSWORD_CHARS_MAX {
-        let what =
-            format!("user {name:?}: the password is longer than {PASSWORD_CHARS_MAX} characters");
+        let what = format!(
+            "user {}: the password is longer than {PASSWORD_CHARS_MAX} characters",
+            quoted(&name)
+        );
         s.problems().add(offset, what, "choose a shorter password");
         return None;
     }
@@ -159,7 +170,7 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
     let text = text(value)?;
     let without = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, PORT_ACCESS));
     let form = "is not an IP address such as 10.99.0.20 or 10.99.0.20:1812";
-    without.or_else(|_| text.parse()).map_err(|_| format!("{text:?} {form}"))
+    without.or_else(|_| text.parse()).map_err(|_| format!("{} {form}", quoted(&text)))
 }
 
 /// Reads a required one-line secret.

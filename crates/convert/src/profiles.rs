@@ -31,6 +31,7 @@ pub use changes::change_warnings;
 
 use access::AuthMethod;
 use clap::ValueEnum;
+use holdfast_api::quoted;
 use holdfast_cluster::SettingMap;
 use holdfast_config::clients::{self, Abilities, CertificateName, Obstacle, SelectedAlgorithms};
 use holdfast_ike::{EsnPolicy, Identity};
@@ -81,7 +82,7 @@ impl Client {
             let known = Self::value_variants().iter().filter_map(Self::to_possible_value);
             let known: Vec<_> = known.map(|it| it.get_name().to_owned()).collect();
             Unusable::new(
-                format!("there is no client {name:?}"),
+                format!("there is no client {}", quoted(&name)),
                 format!("use one of {}", known.join(", ")),
             )
         })

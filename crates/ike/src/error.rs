@@ -1,6 +1,7 @@
 //! Error types.
 
 use crate::IkeSpi;
+use holdfast_api::quoted;
 
 /// The reason why a local command to the IKE endpoint failed. Errors of peers are counted and never
 /// returned: see [`crate::IkeCounters`].
@@ -30,11 +31,11 @@ pub enum IkeError {
 #[non_exhaustive]
 pub enum ProposalError {
     /// The proposal string contains an unknown algorithm keyword.
-    #[error("unknown algorithm {0:?}")]
+    #[error("unknown algorithm {}", quoted(.0))]
     Unknown(String),
     /// The proposal string names an algorithm that does not belong in this kind of proposal (IKE or
     /// ESP).
-    #[error("the algorithm {0:?} cannot be used in this proposal")]
+    #[error("the algorithm {} cannot be used in this proposal", quoted(.0))]
     Misplaced(String),
     /// AEAD and other ciphers need separate proposals (RFC 7296 section 3.3).
     #[error(

@@ -24,7 +24,7 @@ use crate::sas::renewals::mix;
 pub use connection::InitiatorState;
 use connection::{ConnectionInitiator, Step};
 use duplicates::Action;
-use holdfast_api::{Failure, FailureCode};
+use holdfast_api::{Failure, FailureCode, quoted};
 use holdfast_ike::{Ike, NegotiationPhase, PeerAddress, Refusal, RefusedPeer, Start, SubnetPair};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::{Nanos, udp};
@@ -466,19 +466,21 @@ impl Initiator {
             return Failure::temporary("too many connections are already being initiated");
         }
         if known.is_some_and(|known| known.disabled) {
-            let message = format!("connection {name:?} is disabled");
+            let message = format!("connection {} is disabled", quoted(&name));
             let operand = holdfast_api::shell_operand(name);
             let next_action = format!("run `holdfast connection enable {operand}`");
             return Failure::of(FailureCode::NotApplicable, &message, &next_action);
         }
         if let Some(shard) = known.and_then(|known| other_shard_of(&cx.config, known)) {
-            let message = format!("connection {name:?} belongs to shard {shard}");
+            let message = format!("connection {} belongs to shard {shard}", quoted(&name));
             let next_action = format!("run the command with `--shard {shard}`");
             return Failure::of(FailureCode::NotApplicable, &message, &next_action);
         }
         if known.is_some() {
-            let message =
-                format!("connection {name:?} cannot be initiated because it has no peer address");
+            let message = format!(
+                "connection {} cannot be initiated because it has no peer address",
+                quoted(&name)
+            );
             return Failure::of(
                 FailureCode::NotApplicable,
                 &message,
@@ -492,7 +494,7 @@ impl Initiator {
             [] => "see `holdfast connection list`; only a connection with `remote_addresses` can be initiated".to_owned(),
             names => format!("these connections can be initiated: {}", names.join(", ")),
         };
-        let message = format!("there is no connection {name:?} to start");
+        let message = format!("there is no connection {} to start", quoted(&name));
         Failure::of(FailureCode::NotFound, &message, &next_action)
     }
 

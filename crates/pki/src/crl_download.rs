@@ -9,6 +9,7 @@ use crate::crl::{Crl, Kind};
 use crate::crl_set::has_base;
 use crate::record::{IssuerHint, KeyHash};
 use crate::{CaEntry, CaStore, CrlPoint, PkiError};
+use holdfast_api::quoted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -92,17 +93,15 @@ pub enum CrlRefusal {
         mib_max: usize,
     },
     /// No certificate of the `[[ca]]` section has signed the CRL, which has this issuer name.
-    #[error("the CRL of {0:?} is not signed by any certificate of this CA")]
+    #[error("the CRL of {} is not signed by any certificate of this CA", quoted(.0))]
     Signature(String),
     /// The downloaded CRL, whose issuer name is given, has another issuer or scope than the CRL
     /// that its URL served before.
-    #[error(
-        "the CRL of {0:?} has another issuer or scope than the CRL that this URL served before"
-    )]
+    #[error("the CRL of {} has another issuer or scope than the CRL that this URL served before", quoted(.0))]
     OtherScope(String),
     /// The downloaded CRL, whose issuer name is given, is signed with another CA key than the CRL
     /// that its URL served before.
-    #[error("the CRL of {0:?} is signed by another key than the CRL that this URL served before")]
+    #[error("the CRL of {} is signed by another key than the CRL that this URL served before", quoted(.0))]
     OtherKey(String),
     /// The CRL has an earlier date or a lower number than the CRL in use.
     #[error("the CRL is older than the CRL in use")]

@@ -1,7 +1,7 @@
 //! Turns the faults and warnings of the configuration's checker into findings.
 
 use crate::Parsed;
-use holdfast_api::{Finding, Severity};
+use holdfast_api::{Finding, Severity, quoted};
 use holdfast_config::edit::setting_name;
 use holdfast_config::{Check, Warning};
 use holdfast_options::SettingName;
@@ -48,8 +48,8 @@ pub fn finding_of(warning: &Warning) -> Option<Finding> {
     let entry = warning.entry.as_deref().map(SettingName::shown);
     let what = &warning.problem.what;
     let what = match entry.as_deref().and_then(|it| it.split_once('.')) {
-        Some((list, name)) if !what.contains(&format!("{name:?}")) => {
-            format!("{list} {name:?}: {what}")
+        Some((list, name)) if !what.contains(&quoted(&name)) => {
+            format!("{list} {}: {what}", quoted(&name))
         }
         _ => what.clone(),
     };

@@ -1,7 +1,7 @@
 //! Warnings about a configuration change that removes a CRL or installs an older one, which undoes
 //! certificate revocations.
 
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_config::shared::text_of;
 use holdfast_options::daemon::ca;
@@ -11,10 +11,7 @@ use toml::Table;
 
 /// Returns the quoted names of the CAs that use the CRL distribution points of certificates.
 pub(crate) fn cas_that_use_points(settings: &SettingMap) -> Vec<String> {
-    entries(settings)
-        .filter(|(_, it)| uses_points(it))
-        .map(|(name, _)| format!("{name:?}"))
-        .collect()
+    entries(settings).filter(|(_, it)| uses_points(it)).map(|(name, _)| quoted(&name)).collect()
 }
 
 /// Returns a warning for each CA whose CRL the new configuration `desired` removes or replaces by
@@ -22,7 +19,7 @@ pub(crate) fn cas_that_use_points(settings: &SettingMap) -> Vec<String> {
 /// no warning.
 pub(crate) fn findings(in_force: &SettingMap, desired: &SettingMap) -> Vec<Finding> {
     let finding = |severity, name: &str, what: &str| {
-        let what = format!("CA {name:?}: {what}");
+        let what = format!("CA {}: {what}", quoted(&name));
         Finding::new(FindingCode::CredentialRevived, severity, what, "")
             .about([format!("ca.{name}")])
     };

@@ -4,7 +4,7 @@
 
 use crate::omissions::SELECTORS;
 use crate::{Parsed, crls};
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_config::Traffic;
 use holdfast_config::edit::setting_name;
 use holdfast_config::shared::text_of;
@@ -77,7 +77,7 @@ fn default_selectors(both: [Parsed<'_>; 2]) -> Option<Finding> {
     let added = new.iter().filter(|(name, addresses)| {
         !old.contains_key(*name) && addresses.iter().any(|it| !known.contains(it))
     });
-    let added: Vec<_> = added.map(|(name, _)| format!("{:?}", name.unwrap_or("default"))).collect();
+    let added: Vec<_> = added.map(|(name, _)| quoted(&name.unwrap_or("default"))).collect();
     added.first()?;
 
     growth(
@@ -97,7 +97,7 @@ fn default_cas(both: [Parsed<'_>; 2]) -> Option<Finding> {
     let added = crls::entries(both[1].settings).filter(|(name, entry)| {
         !old.contains_key(name) && crls::ca_keys(entry).iter().any(|it| !known.contains(it))
     });
-    let added: Vec<_> = added.map(|(name, _)| format!("{name:?}")).collect();
+    let added: Vec<_> = added.map(|(name, _)| quoted(&name)).collect();
     added.first()?;
 
     let uses_cas = |it: &Connection| {

@@ -3,7 +3,7 @@
 //! A service admits the sources in its `direct_from`, except for those that belong to a connection.
 //! An edit of either side can therefore change who gets in.
 
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_config::Traffic;
 use holdfast_config::edit::setting_name;
 use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange, is_site, is_whole_block};
@@ -131,7 +131,7 @@ impl<'a> Claims<'a> {
             let ranges = ranges_of(self.traffic, connection, claim);
             ranges.into_iter().any(|range| wanted.narrower_in(&(range, 1)).is_some())
         });
-        listed(holders.map(|it| format!("{:?}", it.name)))
+        listed(holders.map(|it| quoted(&it.name)))
     }
 }
 
@@ -181,8 +181,8 @@ impl Comparison<'_> {
     fn add_gain(&mut self, clients: &Sources) {
         let Some(service) = self.versions[1].filter(|_| !clients.is_empty()) else { return };
         let what = format!(
-            "clients in {clients} will reach service {:?} at {} without a tunnel or a login, and access rules do not apply to them",
-            self.name,
+            "clients in {clients} will reach service {} at {} without a tunnel or a login, and access rules do not apply to them",
+            quoted(&self.name),
             endpoints(service)
         );
         self.add(FindingCode::DirectAccess, Severity::Note, what, "");
@@ -193,8 +193,8 @@ impl Comparison<'_> {
             return;
         }
         let what = format!(
-            "direct clients in {clients} will no longer reach {part}service {:?}, even on open connections",
-            self.name
+            "direct clients in {clients} will no longer reach {part}service {}, even on open connections",
+            quoted(&self.name)
         );
         self.add(FindingCode::DirectAccessLost, Severity::Note, what, "");
     }
@@ -229,8 +229,8 @@ impl Comparison<'_> {
         }
 
         let what = format!(
-            "service {:?} admits no direct client from {closed}, because connection {} has those addresses, even while it is down",
-            self.name,
+            "service {} admits no direct client from {closed}, because connection {} has those addresses, even while it is down",
+            quoted(&self.name),
             self.claims.holders(&closed, Claim::Always)
         );
         let is_useless = |prefix: AddressRange| Sources(vec![prefix]).without(&closed).is_empty();
@@ -263,8 +263,8 @@ impl Comparison<'_> {
         let displaced = taken.within(&known);
         if !displaced.is_empty() {
             let what = format!(
-                "direct clients in {displaced} will no longer reach service {:?}, because connection {} takes their addresses",
-                self.name,
+                "direct clients in {displaced} will no longer reach service {}, because connection {} takes their addresses",
+                quoted(&self.name),
                 claims.holders(&displaced, Claim::Always)
             );
             let remedy = "give the pool or the remote network other addresses, or remove these from direct_from";
@@ -274,8 +274,8 @@ impl Comparison<'_> {
         let shadowed = is_shadowed.without(&was_shadowed);
         if !shadowed.is_empty() {
             let what = format!(
-                "direct clients in {shadowed} lose service {:?} while a peer of connection {} has an SA or a route for their addresses",
-                self.name,
+                "direct clients in {shadowed} lose service {} while a peer of connection {} has an SA or a route for their addresses",
+                quoted(&self.name),
                 claims.holders(&shadowed, Claim::WhileUsed)
             );
             let remedy = "narrow the connection's remote_ts to the peer's networks";

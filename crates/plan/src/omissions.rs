@@ -2,7 +2,7 @@
 
 use crate::users::{groups, used_groups};
 use crate::{Origin, Parsed};
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_config::Traffic;
 use holdfast_config::shared::text_of;
 use holdfast_options::daemon::{ca, connection, user};
@@ -91,7 +91,7 @@ fn with_wider_selectors<'a>(before: &Traffic, after: &'a Traffic) -> BTreeSet<&'
 fn finding(name: SettingName<'_>, omitted: &[&str]) -> Finding {
     let (list, omitted) = (name.section.name, omitted.join(", "));
     let what = match name.section.is_list {
-        true => format!("{list} {:?} is no longer restricted by {omitted}", name.entry),
+        true => format!("{list} {} is no longer restricted by {omitted}", quoted(&name.entry)),
         false => format!("the restriction {name} no longer applies"),
     };
 

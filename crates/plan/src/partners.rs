@@ -1,7 +1,7 @@
 //! Finds the mistakes in adding a partner or a further tunnel to a partner.
 
 use crate::Parsed;
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_config::edit::setting_name;
 use holdfast_config::shared::text_of;
@@ -24,8 +24,10 @@ pub(crate) fn replaced(
         let name = connection::SECTION.entry_in(setting)?;
         let (old, new) = before.get(setting).zip(after.get(setting))?;
 
-        let what =
-            format!("connection {name:?} already belongs to another partner, which is locked out");
+        let what = format!(
+            "connection {} already belongs to another partner, which is locked out",
+            quoted(&name)
+        );
         let remedy =
             "choose another name, or change that connection with `holdfast connection set`";
         let finding = Finding::new(FindingCode::PartnerReplaced, Severity::Hazard, what, remedy);
@@ -80,8 +82,9 @@ pub(crate) fn unrestricted_tunnels<'a>([before, after]: [Parsed<'a>; 2]) -> Vec<
             .find_map(|it| Some((&it.name, missing_option(it)?.name)))?;
 
         let what = format!(
-            "connection {:?} leads to the same partner as {other:?}, but is not restricted by {option}",
-            added.name
+            "connection {} leads to the same partner as {}, but is not restricted by {option}",
+            quoted(&added.name),
+            quoted(&other)
         );
         let remedy = "give all tunnels to a partner the same allow and allow_both_ways";
         let hazard = Finding::new(FindingCode::TunnelUnrestricted, Severity::Hazard, what, remedy);
@@ -102,8 +105,8 @@ pub(crate) fn short_keys([before, after]: [Parsed<'_>; 2]) -> Vec<Finding> {
 
     let warning = |it: &Connection| {
         let what = format!(
-            "connection {:?}: a pre-shared key of fewer than {KEY_BYTES_ADVISED} bytes can be guessed",
-            it.name
+            "connection {}: a pre-shared key of fewer than {KEY_BYTES_ADVISED} bytes can be guessed",
+            quoted(&it.name)
         );
         let remedy = "create a key with `head -c 30 /dev/urandom | base32`";
         Finding::new(FindingCode::PskShort, Severity::Warning, what, remedy)

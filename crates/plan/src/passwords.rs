@@ -2,7 +2,7 @@
 
 mod weakness;
 
-use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_config::Check;
 use holdfast_config::shared::text_of;
@@ -33,7 +33,7 @@ pub(crate) fn findings(change: &RequestedSettings, active: &SettingMap) -> Vec<F
         let Some(name) = user::SECTION.entry_in(setting) else { continue };
         let Some(password) = new_password(setting, text, active) else { continue };
         let warning = |what: &str, remedy| {
-            let what = format!("user {name:?}: {what}");
+            let what = format!("user {}: {what}", quoted(&name));
             Finding::new(FindingCode::PasswordWeak, Severity::Warning, what, remedy)
                 .about([setting.clone()])
         };

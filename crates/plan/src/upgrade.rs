@@ -1,6 +1,7 @@
 //! Finds the defaults that have changed since the previous release, and that affect a configuration.
 
 use crate::Parsed;
+use holdfast_api::quoted;
 use holdfast_cluster::HASH_PASSWORDS;
 use holdfast_datapath::METADATA_SERVICES;
 use holdfast_ipsec::{AddressRange, is_site};
@@ -29,7 +30,7 @@ pub fn changed_defaults(parsed: Parsed<'_>) -> Vec<ChangedDefault> {
 /// Lists the enabled connections that are affected, if there are any.
 fn connections(parsed: Parsed<'_>, is_affected: impl Fn(&Connection) -> bool) -> Option<String> {
     let affected = parsed.traffic.connections.iter().filter(|it| !it.disabled && is_affected(it));
-    let names: Vec<_> = affected.map(|it| format!("{:?}", it.name)).collect();
+    let names: Vec<_> = affected.map(|it| quoted(&it.name)).collect();
     (!names.is_empty()).then(|| summarized(&names))
 }
 

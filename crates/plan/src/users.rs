@@ -1,7 +1,7 @@
 //! Judges the groups, the names and the connections of added and edited users.
 
 use crate::Parsed;
-use holdfast_api::{Finding, FindingCode, Severity, UserLogin};
+use holdfast_api::{Finding, FindingCode, Severity, UserLogin, quoted};
 use holdfast_config::Traffic;
 use holdfast_config::clients::BUILT_IN;
 use holdfast_config::edit::setting_name;
@@ -49,9 +49,10 @@ fn unused_groups(name: &str, entries: [&str; 2], used: &BTreeSet<&String>) -> Op
         return None;
     }
 
-    let names: Vec<_> = unused.iter().map(|it| format!("{it:?}")).collect();
+    let names: Vec<_> = unused.iter().map(|it| quoted(&it)).collect();
     let what = format!(
-        "user {name:?} is put into the group {}, which no connection uses",
+        "user {} is put into the group {}, which no connection uses",
+        quoted(&name),
         names.join(" and ")
     );
     let remedy = match unused.iter().any(|it| it.contains(',')) {
@@ -75,10 +76,10 @@ pub(crate) fn wrong_connection(meant: &String, logins: &[UserLogin]) -> Option<F
     let login = logins.iter().find(|it| !it.connections.contains(meant))?;
 
     let actual = match login.connections.first() {
-        Some(name) => format!("connection {name:?}"),
+        Some(name) => format!("connection {}", quoted(&name)),
         None => "no connection".to_owned(),
     };
-    let what = format!("user {:?} gets {actual} instead of {meant:?}", login.user);
+    let what = format!("user {} gets {actual} instead of {}", quoted(&login.user), quoted(&meant));
     let remedy =
         "a user's groups select the connection, so give the user one of its groups with --group";
     let finding = Finding::new(FindingCode::WrongConnection, Severity::Hazard, what, remedy);

@@ -10,7 +10,7 @@ use crate::routes::Route;
 use crate::schema::{self, named};
 use holdfast_api::{
     ChangeSettings, FailureCode, FindSettings, Intent, ListSettings, Setting, TOKEN_LISTS,
-    TokenRole,
+    TokenRole, quoted,
 };
 use holdfast_options::stored::DIGEST_SUFFIX;
 use holdfast_options::{Section, daemon};
@@ -108,7 +108,7 @@ impl<'a> Entry<'a> {
     }
 
     fn not_found(&self) -> Error {
-        let message = format!("there is no {} {:?}", self.list.name, self.name);
+        let message = format!("there is no {} {}", self.list.name, quoted(&self.name));
         Error::new(FailureCode::NotFound, &message, &format!("see /v1/config/{}s", self.list.name))
     }
 
@@ -143,7 +143,7 @@ impl<'a> Entry<'a> {
         } else {
             return Ok(());
         };
-        let message = format!("{} {:?} {fault}", self.list.name, self.name);
+        let message = format!("{} {} {fault}", self.list.name, quoted(&self.name));
         Err(Error::new(FailureCode::RevisionMismatch, &message, "read the entry again"))
     }
 

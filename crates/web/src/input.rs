@@ -2,6 +2,7 @@
 
 use crate::limits::DEPTH_MAX;
 use crate::reply::{Error, Result};
+use holdfast_api::quoted;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -62,7 +63,7 @@ pub(crate) fn checked(value: Value, schema: &Value) -> Result<Value> {
     for (name, value) in fields {
         let fault = match schema["properties"].get(name) {
             None if schema["additionalProperties"] == false => {
-                format!("{name:?} is not accepted here")
+                format!("{} is not accepted here", quoted(&name))
             }
             Some(schema) if !fits(value, schema) => format!("{name} must be {}", expected(schema)),
             _ => continue,
@@ -178,7 +179,7 @@ impl<'de> Visitor<'de> for Strict {
         let (inner, mut all) = (self.deeper::<A::Error>()?, Map::new());
         while let Some(name) = fields.next_key::<String>()? {
             if all.contains_key(&name) {
-                return Err(de::Error::custom(format!("{name:?} is given twice")));
+                return Err(de::Error::custom(format!("{} is given twice", quoted(&name))));
             }
             all.insert(name, fields.next_value_seed(inner)?);
         }

@@ -2,7 +2,7 @@
 
 use crate::cli::commands::explain;
 use crate::cli::render::closest;
-use holdfast_api::CaptureRequest;
+use holdfast_api::{CaptureRequest, quoted};
 use holdfast_ipsec::DropReason;
 
 /// Parses the filter `text` into a capture request. A packet must match every term.
@@ -10,14 +10,18 @@ pub(super) fn parse(text: &str) -> Result<CaptureRequest, String> {
     let mut request = CaptureRequest::default();
     let mut words = text.split([' ', ',']).filter(|word| !word.is_empty() && *word != "and");
     while let Some(word) = words.next() {
-        let mut value =
-            || words.next().ok_or_else(|| format!("the filter keyword {word:?} needs a value"));
+        let mut value = || {
+            words
+                .next()
+                .ok_or_else(|| format!("the filter keyword {} needs a value", quoted(&word)))
+        };
         match word {
             "host" | "net" => request.host = network(value()?)?,
             "port" => {
                 let port = value()?;
-                let number =
-                    port.parse::<u16>().map_err(|_| format!("{port:?} is not a port number"))?;
+                let number = port
+                    .parse::<u16>()
+                    .map_err(|_| format!("{} is not a port number", quoted(&port)))?;
                 request.port = Some(number.into());
             }
             "spi" => request.spi = Some(spi(value()?)?),
@@ -38,14 +42,17 @@ pub(super) fn parse(text: &str) -> Result<CaptureRequest, String> {
 
 fn network(text: &str) -> Result<String, String> {
     holdfast_options::prefix::parse(text).map(|it| it.to_string()).ok_or_else(|| {
-        format!("{text:?} is not an IP address or a network such as 10.77.0.0/16 or 2001:db8::/64")
+        format!(
+            "{} is not an IP address or a network such as 10.77.0.0/16 or 2001:db8::/64",
+            quoted(&text)
+        )
     })
 }
 
 fn spi(text: &str) -> Result<u32, String> {
     let digits = text.trim_start_matches("0x");
     u32::from_str_radix(digits, 16).map_err(|_| {
-        format!("{text:?} is not an SPI; use hex digits, as shown by `holdfast sa list`")
+        format!("{} is not an SPI; use hex digits, as shown by `holdfast sa list`", quoted(&text))
     })
 }
 
@@ -56,7 +63,7 @@ fn reason(text: &str) -> Result<String, String> {
     }
     let hint =
         closest(text, names).map(|name| format!("; did you mean {name}?")).unwrap_or_default();
-    Err(format!("unknown drop reason {text:?}{hint}"))
+    Err(format!("unknown drop reason {}{hint}", quoted(&text)))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::common::systemctl::enable_and_start;
 use crate::config::Config;
 use crate::config::edit::{Entry, option_setting, setting_name};
 use clap::{Args, ValueEnum};
+use holdfast_api::quoted;
 use holdfast_options::Declaration;
 use holdfast_options::daemon::MACHINE;
 use holdfast_options::daemon::{addresses, nat, pool};
@@ -225,7 +226,7 @@ fn ask_address(own: Ipv4Addr) -> Result<Ipv4Addr, Fault> {
     let answer = answer.ok_or_else(|| {
         Fault::usage(format_args!("the cluster has no floating address: {why}"), next_action)
     })?;
-    answer
-        .parse()
-        .map_err(|_| Fault::usage(format!("{answer:?} is not an IPv4 address"), next_action))
+    answer.parse().map_err(|_| {
+        Fault::usage(format!("{} is not an IPv4 address", quoted(&answer)), next_action)
+    })
 }

@@ -6,7 +6,7 @@ use crate::cli::render::{closest, escape};
 use crate::cli::settings::{ChangeOptions, change, find};
 use crate::config::edit::{Entry, option_setting};
 use clap::Args;
-use holdfast_api::Setting;
+use holdfast_api::{Setting, quoted};
 use holdfast_options::{Declaration, Section, daemon};
 use std::path::Path;
 
@@ -26,7 +26,9 @@ pub(super) fn run(socket: &Path, arguments: &SetArguments) -> Outcome {
     let removals = arguments.unset.iter().map(|name| setting(name, None));
     let assignments = arguments.assignments.iter().map(|it| match it.split_once('=') {
         Some((name, value)) => setting(name, Some(value)),
-        None => Err(Fault::usage(format!("{it:?} has no value"), "write SECTION.OPTION=VALUE")),
+        None => {
+            Err(Fault::usage(format!("{} has no value", quoted(&it)), "write SECTION.OPTION=VALUE"))
+        }
     });
     let settings = removals.chain(assignments).collect::<Result<_, _>>()?;
 
@@ -64,7 +66,7 @@ fn option_named(name: &str) -> Result<(&'static Section, &'static Declaration), 
         let similar = closest(name, names.iter().map(String::as_str));
         let hint = similar.map(|it| format!("; did you mean {it}?")).unwrap_or_default();
         Fault::usage(
-            format!("{name:?} is not a cluster-wide option that this command can set{hint}"),
+            format!("{} is not a cluster-wide option that this command can set{hint}", quoted(&name)),
             "for an entry of a list, use a command such as `holdfast connection set`; otherwise edit the file and run `holdfast config reload`",
         )
     })

@@ -3,6 +3,7 @@
 use crate::cli::answer::Fault;
 use crate::cli::render::escape;
 use crate::config::edit::{Algorithm, AlgorithmKind, Entry};
+use holdfast_api::quoted;
 use holdfast_ike::{EspProposal, IkeProposal};
 use holdfast_options::Declaration;
 use holdfast_options::daemon::connection::{ESP_PROPOSALS, IKE_PROPOSALS};
@@ -102,7 +103,7 @@ impl Phase {
         match error {
             None => Ok(text),
             Some(error) => Err(Fault::usage(
-                format!("{} would have {text:?}: {error}", self.option()),
+                format!("{} would have {}: {error}", self.option(), quoted(&text)),
                 format!("check {flags}"),
             )),
         }

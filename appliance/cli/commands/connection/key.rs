@@ -13,7 +13,7 @@ use crate::cli::render::shell_operand;
 use crate::cli::settings::{ChangeOptions, WithdrawalOptions, read_key};
 use crate::config::edit::Entry;
 use clap::Args;
-use holdfast_api::FailureCode;
+use holdfast_api::{FailureCode, quoted};
 use holdfast_options::daemon::connection::{PREVIOUS_PSK, PSK, PSK_HEX, SECTION};
 use std::path::{Path, PathBuf};
 
@@ -49,7 +49,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let present = entry_of(&settings, SECTION, name)?;
     if key.is_some() && !present.has(PSK) {
         return Err(Fault::failure(
-            format_args!("connection {name:?} has no pre-shared key to rotate"),
+            format_args!("connection {} has no pre-shared key to rotate", quoted(&name)),
             "use `holdfast user passwd` for a password, or `holdfast credential` for a certificate",
         ));
     }
@@ -90,7 +90,8 @@ fn rotate_key(mut entry: Entry, key: &[u8]) -> Result<Entry, Fault> {
         let command = forgetting_command(name);
         return Err(Fault::usage(
             format!(
-                "connection {name:?} still has a previous key, and another rotation would lock out peers that use it"
+                "connection {} still has a previous key, and another rotation would lock out peers that use it",
+                quoted(&name)
             ),
             format!("once all peers use the current key, run: {command}"),
         ));

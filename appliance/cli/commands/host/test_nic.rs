@@ -8,6 +8,7 @@ use crate::cli::answer::{Fault, Outcome};
 use crate::cli::host_setup::loan::Loan;
 use crate::common::nic_test::Plan;
 use crate::config::packet_memory::Demand;
+use holdfast_api::quoted;
 use holdfast_dpdk_types::Device;
 use report::Report;
 use runner::Runner;
@@ -77,7 +78,7 @@ fn device(text: &str) -> Result<Device, Fault> {
     // The users of any other virtual device could not be found.
     let is_interface = device.port_name().starts_with("net_af_") && device.interface().is_some();
     if device.is_virtual() && !is_interface {
-        let what = format!("{text:?} is not a single NIC; a bond is tested link by link");
+        let what = format!("{} is not a single NIC; a bond is tested link by link", quoted(&text));
         return Err(Fault::usage(what, next_action));
     }
     Ok(device)

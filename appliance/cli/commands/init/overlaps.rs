@@ -6,6 +6,7 @@ use crate::cli::host_setup::network::subnet;
 use crate::config::edit::Entry;
 use crate::config::shared::text_of;
 use crate::config::{Prefix, parse_prefix};
+use holdfast_api::quoted;
 use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::pool;
 use std::net::Ipv4Addr;
@@ -32,7 +33,7 @@ pub(super) fn avoid(
             let hit =
                 networks.iter().filter(|(it, _)| it.network() <= last && first <= it.broadcast());
             let Some((network, interface)) = hit.clone().next() else { continue };
-            let fault = format!("pool {name:?} overlaps {network} on {interface}");
+            let fault = format!("pool {} overlaps {network} on {interface}", quoted(&name));
 
             // Rules and fixed addresses that name the range would not follow it.
             let mentions = named.iter().filter(|it| (first..=last).contains(*it)).count();

@@ -9,7 +9,7 @@ use crate::cli::settings::{ChangeOptions, change, find, preview};
 use crate::config::DEFAULT_SERVICE;
 use crate::config::edit::{Entry, setting_name};
 use clap::Args;
-use holdfast_api::{ChangeSettings, FailureCode, FindingCode, Setting, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, FindingCode, Setting, Settings, quoted};
 use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -110,7 +110,7 @@ pub(super) fn add(socket: &Path, arguments: &ServiceArguments) -> Outcome {
         prepare(&fetch(socket)?, arguments)?;
     if inherits_addresses && !has_default_address(socket)? {
         return Err(Fault::usage(
-            format!("service {:?} needs an address", arguments.name),
+            format!("service {} needs an address", quoted(&arguments.name)),
             "add --address with an address that is unused in your networks, such as 10.200.0.1",
         ));
     }
@@ -292,7 +292,7 @@ impl ServiceArguments {
             let Some(at) = targets.iter().position(|it| name_in(it) == name) else {
                 return Err(Fault::of(
                     FailureCode::NotFound,
-                    format!("service {:?} has no target {word:?}", self.name),
+                    format!("service {} has no target {}", quoted(&self.name), quoted(&word)),
                     "run `holdfast service list` to see the services and their targets",
                 ));
             };

@@ -4,6 +4,7 @@
 use crate::cli::answer::Fault;
 use crate::cli::render::shell_option;
 use crate::config::edit::Entry;
+use holdfast_api::quoted;
 use holdfast_options::daemon::{service, target};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -92,11 +93,17 @@ impl<'a> Servers<'a> {
             let known = present.name();
             let fix = format!("list that target with {}", shell_option("--target", known));
             if name.as_ref().is_some_and(|it| it != known) {
-                return Err(Fault::usage(format!("{address} is already target {known:?}"), fix));
+                return Err(Fault::usage(
+                    format!("{address} is already target {}", quoted(&known)),
+                    fix,
+                ));
             }
             if present.text(target::DELIVERY) != Some(NAT) {
                 return Err(Fault::usage(
-                    format!("{address} is target {known:?}, which does not use NAT delivery"),
+                    format!(
+                        "{address} is target {}, which does not use NAT delivery",
+                        quoted(&known)
+                    ),
                     format!("{fix}, and prepare its host as in docs/targets.md"),
                 ));
             }
@@ -106,7 +113,7 @@ impl<'a> Servers<'a> {
         let name = name.clone().unwrap_or_else(|| address.to_string());
         if self.named(&name).is_some() {
             return Err(Fault::usage(
-                format!("target {name:?} exists, but does not have the address {address}"),
+                format!("target {} exists, but does not have the address {address}", quoted(&name)),
                 "choose another name with NAME=ADDRESS, or change the address with `holdfast target set`",
             ));
         }
@@ -149,7 +156,7 @@ impl<'a> Servers<'a> {
         }
         if !entry.has(service::PORTS) && !entry.has(service::PROTOCOLS) {
             return Err(Fault::usage(
-                format!("service {:?} needs a port", entry.name()),
+                format!("service {} needs a port", quoted(&entry.name())),
                 "add --port, or add --protocol tcp to balance all TCP ports",
             ));
         }

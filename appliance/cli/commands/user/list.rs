@@ -8,7 +8,7 @@ use crate::cli::render::{Column, Table, Width, escape, or_dash};
 use crate::cli::settings::{check_running, fetch};
 use crate::common::plural::counted;
 use crate::config::edit::Entry;
-use holdfast_api::UserLogin;
+use holdfast_api::{UserLogin, quoted};
 use holdfast_options::daemon::user::{EXPIRES, GROUPS, SECTION};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -116,7 +116,10 @@ pub(in crate::cli) fn other_connection(
     let actual = &logins.get(&spelling(logins.keys().map(String::as_str), name)?)?.connections;
     let first = actual.first().filter(|_| actual.iter().all(|it| it != connection))?;
     Some(format!(
-        "warning: with a password, user {name:?} gets connection {first:?} instead of {connection:?}, whichever profile the device has"
+        "warning: with a password, user {} gets connection {} instead of {}, whichever profile the device has",
+        quoted(&name),
+        quoted(&first),
+        quoted(&connection)
     ))
 }
 

@@ -8,6 +8,7 @@
 use crate::prefix;
 use crate::protocols::{WITH_PORTS, port_range, protocol};
 use crate::services::is_name;
+use holdfast_api::quoted;
 use holdfast_ipsec::{AccessRule, PacketFilter, TrafficSelector};
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
@@ -54,7 +55,8 @@ pub(super) fn parse(text: &str) -> Result<Entry, String> {
             let (port, deny) = (socket.port(), if denies { "deny " } else { "" });
             let start = format!("{deny}{}", socket.ip());
             return Err(format!(
-                "{text:?} has no protocol; write \"{start} tcp:{port}\" or \"{start} udp:{port}\""
+                "{} has no protocol; write \"{start} tcp:{port}\" or \"{start} udp:{port}\"",
+                quoted(&text)
             ));
         }
         [first, ..] if first.starts_with('!') || after(first, "deny:").is_some() => {
@@ -64,7 +66,8 @@ pub(super) fn parse(text: &str) -> Result<Entry, String> {
             return Err(misspelt(text, DENY_FIRST));
         }
         [first, ..] if is(first, &["allow", "permit", "accept", "pass"]) => {
-            let hint = format!("leave out {first:?}, because an entry without deny allows");
+            let hint =
+                format!("leave out {}, because an entry without deny allows", quoted(&first));
             return Err(misspelt(text, &hint));
         }
         [first, ..] if is_name(first) => {
@@ -78,7 +81,10 @@ pub(super) fn parse(text: &str) -> Result<Entry, String> {
     // Release 0.3.0 refuses such an entry, so its members could not parse the configuration.
     let is_keyword = |word: &&str| is(word, &["established"]) || after(word, "from:").is_some();
     if text.contains(char::is_control) && (denies || words.iter().skip(1).any(is_keyword)) {
-        return Err(format!("{text:?} has a tab or a line break; separate its words with spaces"));
+        return Err(format!(
+            "{} has a tab or a line break; separate its words with spaces",
+            quoted(&text)
+        ));
     }
     Ok(entry)
 }
@@ -86,7 +92,7 @@ pub(super) fn parse(text: &str) -> Result<Entry, String> {
 const DENY_FIRST: &str = "to deny, begin the entry with that word, as in \"deny 10.0.0.0/8\"";
 
 fn misspelt(text: &str, hint: &str) -> String {
-    format!("{text:?} is not a service name or a network with valid conditions; {hint}")
+    format!("{} is not a service name or a network with valid conditions; {hint}", quoted(&text))
 }
 
 /// Returns whether `word` is one of `keywords`, in any case.
@@ -128,17 +134,22 @@ fn network(text: &str, denies: bool, network: &str, words: &[&str]) -> Result<Ne
     }
     if established && destination.protocol != PROTOCOL_TCP {
         return Err(format!(
-            "{text:?} has established, which needs tcp; write \"{network} tcp established\", \
-             or match UDP replies by their source port, as in \"{network} udp from:53\""
+            "{} has established, which needs tcp; write \"{network} tcp established\", \
+             or match UDP replies by their source port, as in \"{network} udp from:53\"",
+            quoted(&text)
         ));
     }
     if source_ports.is_some() && destination.protocol == 0 {
         return Err(format!(
-            "{text:?} has source ports but no protocol; write tcp or udp after the network"
+            "{} has source ports but no protocol; write tcp or udp after the network",
+            quoted(&text)
         ));
     }
     if ports.or(source_ports).is_some() && !WITH_PORTS.contains(&destination.protocol) {
-        return Err(format!("{text:?} has ports, which are supported only for tcp and udp"));
+        return Err(format!(
+            "{} has ports, which are supported only for tcp and udp",
+            quoted(&text)
+        ));
     }
     let ranges = |list: Option<&str>| match list {
         Some(list) => list.split(',').map(port_range).collect::<Result<Vec<_>, String>>(),

@@ -8,6 +8,7 @@ use crate::Traffic;
 use crate::clients::built_in_failures;
 use crate::read::Problems;
 use crate::sections::Offsets;
+use holdfast_api::quoted;
 use holdfast_ike::{Identity, LocalAuth, RemoteAuth};
 use holdfast_member::Connection;
 use holdfast_pki::{ChainProblem, Credential, KeyType, Name, Trust};
@@ -38,8 +39,8 @@ pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
         let Some(identity) = &connection.local_identity else { continue };
         if !traffic.credentials.iter().any(|it| has_identity(it, identity)) {
             let what = format!(
-                "no certificate has the local_id {identity} of connection {:?}, so its peers get another identity",
-                connection.name
+                "no certificate has the local_id {identity} of connection {}, so its peers get another identity",
+                quoted(&connection.name)
             );
             problems.fault(
                 Check::CertificateName,
@@ -133,9 +134,9 @@ impl Checker<'_, '_> {
         for credential in self.credentials().filter(is_wild).filter(|it| !self.has_our_name(it)) {
             has_wildcard = true;
             let what = format!(
-                "the certificate for {:?} is a wildcard certificate: IKE clients compare names exactly, and the \
+                "the certificate for {} is a wildcard certificate: IKE clients compare names exactly, and the \
                  gateway would identify itself with the wildcard",
-                first_name(credential)
+                quoted(&first_name(credential))
             );
             let remedy = "use a certificate with the gateway's own name as a subjectAltName, and set local_id to that name";
             match has_names || self.credentials().any(has_server_name) {
@@ -146,9 +147,9 @@ impl Checker<'_, '_> {
         if !has_names && !has_wildcard {
             let what = format!(
                 "no certificate has a subjectAltName for local_id ({}) or the common address, so the gateway \
-                 identifies itself as {:?}, and peers that expect another name reject the gateway",
+                 identifies itself as {}, and peers that expect another name reject the gateway",
                 self.traffic.ike.local_id,
-                self.credentials().next().map(first_name).unwrap_or_default()
+                quoted(&self.credentials().next().map(first_name).unwrap_or_default())
             );
             let remedy = "add the name in the certificate to local_id in [ike], or use a certificate for local_id";
             self.problems.warn(Check::CertificateName, offset, what, remedy);
@@ -188,8 +189,8 @@ impl Checker<'_, '_> {
                 None => continue,
             };
             let what = format!(
-                "the chain of the certificate for {:?} has a gap: {what}",
-                first_name(credential)
+                "the chain of the certificate for {} has a gap: {what}",
+                quoted(&first_name(credential))
             );
             let remedy =
                 "append the issuer's certificate to certificate_file of the [[credential]]";
@@ -204,7 +205,7 @@ impl Checker<'_, '_> {
             self.problems.warn(
                 Check::ClientUnsupported,
                 offset,
-                format!("connection {:?}: {what}", connection.name),
+                format!("connection {}: {what}", quoted(&connection.name)),
                 remedy,
             );
         };
@@ -220,8 +221,8 @@ impl Checker<'_, '_> {
             // Without the extension every purpose is allowed, but Windows insists on it.
             if !credential.is_for_servers().unwrap_or(!is_eap(connection)) {
                 let what = format!(
-                    "the certificate for {:?} lacks the extended key usage serverAuth, so Windows rejects it, and other built-in clients may reject it too",
-                    first_name(credential)
+                    "the certificate for {} lacks the extended key usage serverAuth, so Windows rejects it, and other built-in clients may reject it too",
+                    quoted(&first_name(credential))
                 );
                 warn(&what, "have the certificate issued again with serverAuth");
             }
@@ -229,9 +230,9 @@ impl Checker<'_, '_> {
         let has_rsa = shown.iter().any(|it| it.is_rsa());
         if !has_rsa && let Some(other) = self.credentials().find(|it| it.is_rsa()) {
             let what = format!(
-                "Windows and other clients without RFC 7427 signatures are shown the RSA certificate for {:?}, which \
+                "Windows and other clients without RFC 7427 signatures are shown the RSA certificate for {}, which \
                  has none of the names in local_id, so they may reject the gateway",
-                first_name(other)
+                quoted(&first_name(other))
             );
             let remedy =
                 "add its name to local_id in [ike], or add an RSA certificate for local_id";

@@ -2,6 +2,7 @@
 
 use crate::read::nearest;
 use AlgorithmKind::{Additional, Encryption, Group, Integrity, Prf};
+use holdfast_api::quoted;
 use holdfast_ike::{EspProposal, IkeProposal};
 use std::sync::LazyLock;
 
@@ -143,7 +144,7 @@ impl Algorithm {
         }
 
         match all.is_empty() {
-            true => Err(format!("{text:?} names no algorithm")),
+            true => Err(format!("{} names no algorithm", quoted(&text))),
             false => Ok(all),
         }
     }
@@ -224,7 +225,8 @@ impl Protocol {
 fn unknown(rest: &str, field: Option<AlgorithmKind>) -> String {
     if let Some(name) = OBSOLETE.iter().find(|it| after_name(rest, it).is_some()) {
         return format!(
-            "the algorithm {name:?} is obsolete and not supported; ask the partner for AES, SHA-256 and group 14 or 19"
+            "the algorithm {} is obsolete and not supported; ask the partner for AES, SHA-256 and group 14 or 19",
+            quoted(&name)
         );
     }
 
@@ -233,8 +235,10 @@ fn unknown(rest: &str, field: Option<AlgorithmKind>) -> String {
     let known = KEYWORDS.iter().filter(|(_, kind, _)| field.is_none_or(|it| it == *kind));
     let advice = nearest(&name, "", &Vec::from_iter(known.map(|(keyword, ..)| *keyword)));
     match Algorithm::first(rest, "") {
-        Some((other, _)) => format!("{:?} is another kind of algorithm; {advice}", other.keyword),
-        None => format!("unknown algorithm {name:?}; {advice}"),
+        Some((other, _)) => {
+            format!("{} is another kind of algorithm; {advice}", quoted(&other.keyword))
+        }
+        None => format!("unknown algorithm {}; {advice}", quoted(&name)),
     }
 }
 

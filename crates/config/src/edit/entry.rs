@@ -4,7 +4,7 @@ use super::{Wiped, find, is_form_of, remove_forms, typed};
 use crate::aliases::Alias;
 use crate::read::nearest;
 use crate::{Problem, UnusableFile, shared};
-use holdfast_api::Setting;
+use holdfast_api::{Setting, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_options::stored::DIGEST_SUFFIX;
 use holdfast_options::{Declaration, Section};
@@ -175,7 +175,8 @@ impl Entry {
             None => {
                 let known = Vec::from_iter(self.section.options.iter().map(|it| it.name));
                 return Err(format!(
-                    "a {section} has no option {name:?}; {}",
+                    "a {section} has no option {}; {}",
+                    quoted(&name),
                     nearest(name, section, &known)
                 ));
             }

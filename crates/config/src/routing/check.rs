@@ -5,6 +5,7 @@ use crate::Traffic;
 use crate::check::unique;
 use crate::read::Problems;
 use crate::sections::Offsets;
+use holdfast_api::quoted;
 use holdfast_ike::Identity;
 use holdfast_member::{BgpPeering, Connection};
 use ipnet::IpNet;
@@ -81,7 +82,8 @@ fn inside_neighbors(traffic: &Traffic, all: &Offsets, problems: &Problems<'_>) {
             entry.refuse(what, "set inside_ipv6 in [addresses]");
         } else if own == Some(address) || !addresses.is_inside(address) {
             let what = format!(
-                "inside_neighbor {name:?} has the address {address}, which is not another host on the inside network"
+                "inside_neighbor {} has the address {address}, which is not another host on the inside network",
+                quoted(&name)
             );
             problems.misfit(all, offset, what, "use the router's address on the inside network");
         }
@@ -101,14 +103,18 @@ struct Entry<'a, 't> {
 
 impl Entry<'_, '_> {
     fn refuse(&self, what: &str, remedy: &str) {
-        self.problems.add(self.offset, format!("{} {:?} {what}", self.kind, self.name), remedy);
+        self.problems.add(
+            self.offset,
+            format!("{} {} {what}", self.kind, quoted(&self.name)),
+            remedy,
+        );
     }
 
     fn warn(&self, code: Check, what: &str, remedy: &str) {
         self.problems.warn(
             code,
             self.offset,
-            format!("{} {:?} {what}", self.kind, self.name),
+            format!("{} {} {what}", self.kind, quoted(&self.name)),
             remedy,
         );
     }
@@ -222,8 +228,10 @@ impl Entry<'_, '_> {
         ] {
             if differs {
                 let other = &first.name;
-                let what =
-                    format!("differs in {option} from connection {other:?} of the same site");
+                let what = format!(
+                    "differs in {option} from connection {} of the same site",
+                    quoted(&other)
+                );
                 self.warn(
                     Check::SiteInconsistent,
                     &what,

@@ -7,6 +7,7 @@ use crate::psk_formats::Interpretations;
 use crate::read::{At, Section, integer, list, parsed, text};
 use crate::shards::WholePool;
 use crate::{access_rules, local_maps, nat, prefix_maps, psk, routing};
+use holdfast_api::quoted;
 use holdfast_crypto::Group;
 use holdfast_ike::{
     AddressPool, EsnPolicy, EspProposal, Identity, IkeProposal, LocalAuth, ProposalError,
@@ -275,7 +276,7 @@ fn pool_of(
     let found = pools?.iter().find(|whole| whole.pool.name == name);
     if found.is_none() {
         let remedy = "add the pool, or correct the name";
-        s.problems().add(offset, format!("there is no [[pool]] named {name:?}"), remedy);
+        s.problems().add(offset, format!("there is no [[pool]] named {}", quoted(&name)), remedy);
     }
     Some(found.map(|it| (Arc::clone(&it.pool), it.selectors.clone())).unwrap_or_default())
 }

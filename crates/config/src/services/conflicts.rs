@@ -6,6 +6,7 @@ use crate::check::unique;
 use crate::protocols::name_of;
 use crate::read::Problems;
 use crate::sections::Offsets;
+use holdfast_api::quoted;
 use holdfast_cluster::TargetId;
 use holdfast_member::{Delivery, ServiceConfig, TargetConfig};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
     let lacks_source = config.check_source().is_none() && !places.is_proposed;
     for (service, offset) in config.services.iter().zip(&places.services) {
         let problem = |what: String, remedy: &str| {
-            problems.add(*offset, format!("service {:?} {what}", service.name), remedy);
+            problems.add(*offset, format!("service {} {what}", quoted(&service.name)), remedy);
         };
         check_addresses(config, service, &problem);
         check_mapped_ports(config, service, &problem);
@@ -30,8 +31,10 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
         }
         let mut own = service.backends.iter().filter_map(|it| targets.get(&it.target));
         if let Some(target) = own.find(|it| it.address.is_ipv6()) {
-            let what =
-                format!("has a health check, but its target {:?} is an IPv6 host", target.name);
+            let what = format!(
+                "has a health check, but its target {} is an IPv6 host",
+                quoted(&target.name)
+            );
             problem(
                 what,
                 "members check only IPv4 targets: use the target's IPv4 address, or remove check",
@@ -49,7 +52,8 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
         config.services.iter().flat_map(|it| &it.backends).map(|it| it.target).collect();
     for (target, offset) in config.targets.iter().zip(&places.targets) {
         if !target.in_default_service && !listed.contains(&target.id) {
-            let what = format!("target {:?} is in no service, so it gets no traffic", target.name);
+            let what =
+                format!("target {} is in no service, so it gets no traffic", quoted(&target.name));
             problems.warn(
                 Check::TargetUnused,
                 *offset,
@@ -180,7 +184,7 @@ fn check_overlaps(
                     (Some(protocol), None) => format!("all {protocol} traffic"),
                     (None, _) => "all traffic".to_owned(),
                 };
-                let both = format!("services {:?} and {:?}", other.name, one.name);
+                let both = format!("services {} and {}", quoted(&other.name), quoted(&one.name));
                 if before.is_target_port || next.is_target_port {
                     let what = format!(
                         "{both} both use {traffic} at {}, at least one of them as its target_port, \
@@ -222,8 +226,10 @@ fn check_ids(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         // A name that is used twice has its own error.
         if let Some(other) = other.filter(|other| *other != name) {
             let what = format!(
-                "an internal ID of service {name:?}, which is a hash of its name, collides with \
-                 one of service {other:?}"
+                "an internal ID of service {}, which is a hash of its name, collides with \
+                 one of service {}",
+                quoted(&name),
+                quoted(&other)
             );
             problems.add(*offset, what, "rename the service");
         }

@@ -8,6 +8,7 @@ use crate::prefix_maps::is_unicast;
 use crate::read::{Problems, Section, parsed, text};
 use crate::sections::{ADDRESS, Offsets};
 use crate::{Check, MovedBy, Traffic};
+use holdfast_api::quoted;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Prefix;
 use holdfast_ipsec::AddressRange;
@@ -132,7 +133,7 @@ struct Checker<'a, 't> {
 
 impl Checker<'_, '_> {
     fn about(&self, what: &str) -> String {
-        format!("service {:?} {what}", self.service.name)
+        format!("service {} {what}", quoted(&self.service.name))
     }
 
     fn refuse(&self, what: &str, remedy: &str) {
@@ -266,7 +267,8 @@ impl Checker<'_, '_> {
 
         if self.direct.nat.is_none() {
             let what = format!(
-                "has direct_from, and target {name:?} has NAT delivery, but direct_nat is not set"
+                "has direct_from, and target {} has NAT delivery, but direct_nat is not set",
+                quoted(&name)
             );
             let remedy = "set direct_nat (--direct-nat) to an unused address of the inside network; \
                           servers trust the peers' NAT address, so direct clients need their own";
@@ -285,8 +287,9 @@ impl Checker<'_, '_> {
                 continue;
             };
             let what = format!(
-                "lists {} in direct_from, but target {name:?} has NAT delivery, {reason}",
-                range_of_network(*prefix)
+                "lists {} in direct_from, but target {} has NAT delivery, {reason}",
+                range_of_network(*prefix),
+                quoted(&name)
             );
             self.refuse(&what, &format!("{remedy} (see docs/services.md)"));
         }
@@ -298,8 +301,8 @@ impl Checker<'_, '_> {
         let Some(first) = returning.first() else { return };
         let cannot = |target: &TargetConfig, reason: &str| {
             format!(
-                "has direct_from, but target {:?} cannot answer by direct return: {reason}",
-                target.name
+                "has direct_from, but target {} cannot answer by direct return: {reason}",
+                quoted(&target.name)
             )
         };
 

@@ -6,6 +6,7 @@ use crate::check::unique;
 use crate::read::Problems;
 use crate::sections::{Offsets, SOCKET_BYTES_MAX};
 use crate::{Check, Config, Port, Traffic};
+use holdfast_api::quoted;
 use holdfast_dpdk_types::Device;
 use holdfast_member::Delivery;
 use std::collections::{BTreeMap, BTreeSet};
@@ -245,15 +246,19 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         refuse(
             target.delivery == Delivery::Marked,
             *offset,
-            &format!("target {name:?}: GUE delivery"),
+            &format!("target {}: GUE delivery", quoted(&name)),
         );
         refuse(
             target.delivery == Delivery::Nat,
             *offset,
-            &format!("target {name:?}: NAT delivery"),
+            &format!("target {}: NAT delivery", quoted(&name)),
         );
-        refuse(target.follows_load, *offset, &format!("target {name:?}: weight_by_load"));
-        refuse(target.check.is_some(), *offset, &format!("target {name:?}: a health check"));
+        refuse(target.follows_load, *offset, &format!("target {}: weight_by_load", quoted(&name)));
+        refuse(
+            target.check.is_some(),
+            *offset,
+            &format!("target {}: a health check", quoted(&name)),
+        );
     }
     for (service, offset) in traffic.services.iter().zip(&places.services) {
         let policy = service.policy;
@@ -265,7 +270,7 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             (policy.avoid_silent_targets == Some(true), "avoid_silent_targets"),
             (service.direct.is_some(), "direct_from"),
         ] {
-            refuse(is_used, *offset, &format!("service {:?}: {feature}", service.name));
+            refuse(is_used, *offset, &format!("service {}: {feature}", quoted(&service.name)));
         }
     }
 }
@@ -283,7 +288,8 @@ fn peer_addresses(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
             .filter(|it| *it != shard)
         {
             let what = format!(
-                "connection {name:?} is in shard {shard}, but common is the address of shard {other}"
+                "connection {} is in shard {shard}, but common is the address of shard {other}",
+                quoted(&name)
             );
             problems.add(*offset, what, format!("set shard = {other}"));
         }
@@ -292,7 +298,9 @@ fn peer_addresses(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
             let (other_shard, other) = *from_anywhere.entry(common).or_insert((shard, name));
             if other_shard != shard {
                 let what = format!(
-                    "connections {other:?} and {name:?} accept peers from any address in different shards, but such peers reach only one shard"
+                    "connections {} and {} accept peers from any address in different shards, but such peers reach only one shard",
+                    quoted(&other),
+                    quoted(&name)
                 );
                 problems.fault(Check::ShardMismatch, *offset, what, "set remote_addresses, or set common to the outside address of the connection's shard");
             }
@@ -301,7 +309,9 @@ fn peer_addresses(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
             let (other_shard, other) = *first.entry(address.to_string()).or_insert((shard, name));
             if other_shard != shard {
                 let what = format!(
-                    "connections {other:?} and {name:?} both have {address} in remote_addresses, but are in different shards"
+                    "connections {} and {} both have {address} in remote_addresses, but are in different shards",
+                    quoted(&other),
+                    quoted(&name)
                 );
                 problems.add(*offset, what, "give both connections the same shard");
             }

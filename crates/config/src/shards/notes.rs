@@ -3,6 +3,7 @@
 use super::PORT_STEP;
 use super::pools::{assignments, range_like};
 use crate::{Config, Traffic};
+use holdfast_api::quoted;
 use holdfast_ipsec::AddressRange;
 use holdfast_member::Connection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,8 @@ fn pinned(traffic: &Traffic, connection: &Connection) -> Option<String> {
         Some(_) => "it sets the option shard",
     };
     let mut note = format!(
-        "connection {name:?} cannot be spread and stays in shard {shard}, because {reason}"
+        "connection {} cannot be spread and stays in shard {shard}, because {reason}",
+        quoted(&name)
     );
     if connection.remote_addresses.is_empty()
         && connection.common.is_none_or(|it| traffic.addresses.shard_at(it).is_none())

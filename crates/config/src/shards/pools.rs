@@ -7,6 +7,7 @@ use crate::Traffic;
 use crate::overlaps::overlapping;
 use crate::read::Problems;
 use crate::sections::Offsets;
+use holdfast_api::quoted;
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_member::Connection;
@@ -156,8 +157,8 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
     for (connection, offset) in traffic.connections.iter().zip(&places.connections) {
         if let Some(shard) = connection.shard.filter(|shard| *shard >= count) {
             let what = format!(
-                "connection {:?} has shard = {shard}, but there is no shard {shard}",
-                connection.name
+                "connection {} has shard = {shard}, but there is no shard {shard}",
+                quoted(&connection.name)
             );
             problems.add(
                 *offset,
@@ -170,8 +171,8 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
             && let Some((shard, version)) = starved_shard(whole, count, shard_of(connection))
         {
             let what = format!(
-                "pool {:?} has no {version} address that shard {shard} could lease",
-                whole.pool.name
+                "pool {} has no {version} address that shard {shard} could lease",
+                quoted(&whole.pool.name)
             );
             problems.add(place(whole), what, "enlarge the pool, or divide it with shard_addresses");
         }
@@ -184,9 +185,11 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
         let indices = [all[&(range, shard)], all[&other]];
         let [name, other_name] = indices.map(|index| &traffic.connections[index].name);
         let what = format!(
-            "the inner addresses {} belong both to shard {shard} (connection {name:?}) and to shard {} (connection {other_name:?})",
+            "the inner addresses {} belong both to shard {shard} (connection {}) and to shard {} (connection {})",
             range.intersect(&other.0).unwrap_or(range),
-            other.1
+            quoted(&name),
+            other.1,
+            quoted(&other_name)
         );
         let remedy = "give the connections the same shard or separate addresses, or divide their pool with shard_addresses";
         problems.add(places.connections.get(indices[0]).copied().unwrap_or_default(), what, remedy);
@@ -196,7 +199,11 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
 fn check_listed_parts(whole: &WholePool, count: u8, offset: usize, problems: &Problems<'_>) {
     let Some(listed) = &whole.shard_addresses else { return };
     let problem = |what: String, remedy: &str| {
-        problems.add(offset, format!("pool {:?}: shard_addresses {what}", whole.pool.name), remedy);
+        problems.add(
+            offset,
+            format!("pool {}: shard_addresses {what}", quoted(&whole.pool.name)),
+            remedy,
+        );
     };
     let size = |all: &[AddressRange]| {
         all.iter().fold(all.len() as u128, |sum, it| sum.wrapping_add(it.span()))

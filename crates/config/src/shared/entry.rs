@@ -3,7 +3,7 @@
 use super::{keys_for_digests, placeholder_local_sections, render_as_stored, wipe_table};
 use crate::sections::{self, Origin};
 use crate::{Problem, text};
-use holdfast_api::{Failure, FailureCode};
+use holdfast_api::{Failure, FailureCode, quoted};
 use holdfast_cluster::SettingMap;
 use holdfast_options::stored::{self, DIGEST_SUFFIX};
 use holdfast_options::{Content, Declaration, Section, SettingName};
@@ -47,7 +47,7 @@ pub fn check_token_entry(name: &str, setting: &str) -> Result<(), Failure> {
     wipe_table(&mut options);
     for key in options.keys() {
         let Some(option) = option_of(section, key) else {
-            let what = format!("a {} has no option {key:?}", section.name);
+            let what = format!("a {} has no option {}", section.name, quoted(&key));
             return Err(refusal(FailureCode::ConfigInvalid, key, &what));
         };
         if !is_for_tokens(option) {
@@ -59,7 +59,7 @@ pub fn check_token_entry(name: &str, setting: &str) -> Result<(), Failure> {
     }
     // Otherwise a digest would carry this entry's secret to an entry of another name.
     if !is_named {
-        let what = format!("the option name must be {entry:?}");
+        let what = format!("the option name must be {}", quoted(&entry));
         return Err(refusal(FailureCode::ConfigInvalid, "name", &what));
     }
     Ok(())

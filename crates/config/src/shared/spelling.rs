@@ -4,7 +4,7 @@
 use super::{setting, text_of, wipe_table};
 use crate::aliases::{self, ALIASES, Alias};
 use crate::text;
-use holdfast_api::Setting;
+use holdfast_api::{Setting, quoted};
 use std::collections::BTreeMap;
 use toml::de::DeTable;
 use toml::{Table, Value};
@@ -121,7 +121,7 @@ fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
     let is_misnamed =
         section == "connection" && options.get("name").is_some_and(|it| it.as_str() != Some(entry));
     let outcome = match is_misnamed {
-        true => Err(format!("the option name must be {entry:?}")),
+        true => Err(format!("the option name must be {}", quoted(&entry))),
         false => respell(section, &mut options, Spelling::Released),
     };
     if let Err(error) = outcome {

@@ -10,6 +10,7 @@ use super::ranges;
 use super::sides::Dialect;
 use super::source::{AuthMethod, Obstacle, Source, items};
 use super::strongswan_conf::Daemon;
+use holdfast_api::quoted;
 use holdfast_cluster::limits::CRL_URL_BYTES_MAX;
 use holdfast_config::USERS_MAX;
 use holdfast_eap::normal_name;
@@ -130,7 +131,7 @@ impl Resources {
         for name in names {
             match self.user_names.get(&normal_name(&name)).and_then(|at| self.users.get(*at)) {
                 Some(known) if known.name == name && *known.password == password => {}
-                Some(_) => repeated.push(format!("user {name:?}")),
+                Some(_) => repeated.push(format!("user {}", quoted(&name))),
                 None if self.users.len() >= USERS_MAX => {
                     let why =
                         "there are more users than a configuration can have; use a RADIUS server";

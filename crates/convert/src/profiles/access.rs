@@ -2,6 +2,7 @@
 
 use super::Unusable;
 use super::quote::plain;
+use holdfast_api::quoted;
 use holdfast_cluster::SettingMap;
 use holdfast_config::Traffic;
 use holdfast_config::machine::UNKNOWN_ADDRESS;
@@ -124,11 +125,11 @@ impl ClientSettings {
         let (user, user_identity) = user(&connection, options.user.as_deref())?;
         let port = config.ike.nat_traversal_port;
         if options.with_key && connection.psk.is_empty() {
-            let what = format!("connection {name:?} has no pre-shared key");
+            let what = format!("connection {} has no pre-shared key", quoted(&name));
             return Err(Unusable::new(what, "omit --with-key"));
         }
         if options.password.is_some() && !matches!(connection.remote_auth, RemoteAuth::Eap(_)) {
-            let what = format!("connection {name:?} has no password logins");
+            let what = format!("connection {} has no password logins", quoted(&name));
             return Err(Unusable::new(what, "omit --with-password"));
         }
         Ok(Self {
@@ -231,10 +232,10 @@ impl ClientSettings {
             return Ok(&self.server);
         }
         let what = format!(
-            "this client expects the gateway's identity to be the server address {:?}, but the \
-             identity is {:?}",
-            self.server,
-            self.identity.to_string()
+            "this client expects the gateway's identity to be the server address {}, but the \
+             identity is {}",
+            quoted(&self.server),
+            quoted(&self.identity)
         );
         let remedy = match self.gateway_uses_certificate() {
             true => {
@@ -305,7 +306,7 @@ fn find(config: &Traffic, name: &str) -> Result<Connection, Unusable> {
     let found = config.connections.iter().find(|it| it.name == name);
     found.map(|it| it.ike.clone()).ok_or_else(|| {
         let names: Vec<&str> = config.connections.iter().map(|it| it.name.as_str()).collect();
-        let what = format!("there is no connection {name:?}");
+        let what = format!("there is no connection {}", quoted(&name));
         Unusable::new(what, format!("choose a configured connection: {}", names.join(", ")))
     })
 }
@@ -489,8 +490,8 @@ fn user(
                 matches!(connection.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_));
             if !is_eap && !requested_identity.as_ref().is_some_and(|it| pattern.matches(it)) {
                 let what = format!(
-                    "the connection accepts only identities that match {:?}",
-                    pattern.to_string()
+                    "the connection accepts only identities that match {}",
+                    quoted(&pattern)
                 );
                 return Err(Unusable::new(what, "name a matching identity with --user"));
             }
@@ -502,9 +503,9 @@ fn user(
         && requested != own
     {
         let what = format!(
-            "the connection accepts only the identity {:?}, but --user names a different \
+            "the connection accepts only the identity {}, but --user names a different \
             identity",
-            own.to_string()
+            quoted(&own)
         );
         return Err(Unusable::new(what, "omit --user, or choose another connection"));
     }

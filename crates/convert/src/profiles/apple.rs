@@ -7,6 +7,7 @@
 use super::access::{AuthMethod, ClientSettings};
 use super::quote::{base64, certificate, plain, uuid, xml};
 use super::{Client, Unusable};
+use holdfast_api::quoted;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
@@ -121,8 +122,10 @@ fn on_demand(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable>
         for name in trusted {
             plain(name)?;
             if !(1..=SSID_BYTES_MAX).contains(&name.len()) {
-                let what =
-                    format!("the Wi-Fi name {name:?} does not have 1 to {SSID_BYTES_MAX} bytes");
+                let what = format!(
+                    "the Wi-Fi name {} does not have 1 to {SSID_BYTES_MAX} bytes",
+                    quoted(&name)
+                );
                 return Err(Unusable::new(what, "give each name its own --trusted-wifi"));
             }
             plist.line(&format!("<string>{}</string>", *xml(name)));

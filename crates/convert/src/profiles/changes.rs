@@ -1,6 +1,7 @@
 //! Predicts which installed profiles a configuration change will break.
 
 use super::access::{method_of, presented, server, shown};
+use holdfast_api::quoted;
 use holdfast_cluster::SettingMap;
 use holdfast_config::Traffic;
 use holdfast_config::clients::{APPLE, WINDOWS};
@@ -70,7 +71,7 @@ fn of_connections(before: Parsed<'_>, after: Parsed<'_>) -> Option<BTreeSet<Stri
             ),
         ];
         for (_, effect) in effects.iter().filter(|(applies, _)| *applies) {
-            found.insert(format!("connection {:?} {effect}; {NEW_PROFILES}", new.name));
+            found.insert(format!("connection {} {effect}; {NEW_PROFILES}", quoted(&new.name)));
         }
     }
     Some(found)

@@ -12,7 +12,10 @@ pub(super) fn plain(text: &str) -> Result<(), Unusable> {
     if !text.chars().any(char::is_control) {
         return Ok(());
     }
-    let what = format!("the name {text:?} contains a line break or another control character");
+    let what = format!(
+        "the name {} contains a line break or another control character",
+        holdfast_api::quoted(&text)
+    );
     Err(Unusable::new(what, "remove that character from the name"))
 }
 

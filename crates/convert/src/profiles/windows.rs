@@ -7,6 +7,7 @@
 use super::access::{AuthMethod, ClientSettings, is_everything};
 use super::quote::{certificate, powershell};
 use super::{Client, Unusable};
+use holdfast_api::quoted;
 use holdfast_crypto::Group;
 use holdfast_ipsec::AddressRange;
 use std::fmt::Write;
@@ -42,8 +43,8 @@ if (Test-Path -LiteralPath $book) {
 fn check(access: &ClientSettings) -> Result<(), Unusable> {
     if !access.is_server_named() {
         let what = format!(
-            "Windows requires the gateway's certificate to have {:?} as a DNS subjectAltName",
-            access.server
+            "Windows requires the gateway's certificate to have {} as a DNS subjectAltName",
+            quoted(&access.server)
         );
         return Err(Unusable::new(
             what,

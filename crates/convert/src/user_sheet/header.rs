@@ -2,6 +2,7 @@
 
 use super::grid::Line;
 use super::trim;
+use holdfast_api::quoted;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of unknown titles, and of the characters of each, that a message shows.
@@ -168,7 +169,7 @@ impl Header {
 }
 
 fn shown(title: &str) -> String {
-    format!("{:?}", title.chars().take(SHOWN_MAX).collect::<String>())
+    quoted(&title.chars().take(SHOWN_MAX).collect::<String>())
 }
 
 fn letters(title: &str) -> String {

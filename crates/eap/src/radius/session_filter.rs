@@ -1,5 +1,6 @@
 //! The attributes by which a Disconnect-Request selects sessions (RFC 5176 section 3).
 
+use holdfast_api::quoted;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -156,7 +157,7 @@ impl Term {
 impl fmt::Display for SessionFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let terms = self.terms.iter().map(|term| match term {
-            Term::UserName(name) => format!("user {:?}", name.to_string()),
+            Term::UserName(name) => format!("user {}", quoted(&name)),
             Term::SessionId(id) => format!("session {id:016x}"),
             Term::CallingStation(peer) => format!("peer {peer}"),
             Term::Address(address) => format!("inner address {address}"),

@@ -5,7 +5,7 @@ use super::points::is_point;
 use super::{CrlKeeper, Transfer};
 use crate::context::Context;
 use crate::plural::counted;
-use holdfast_api::{Crl, Done, Failure, FailureCode, Problem};
+use holdfast_api::{Crl, Done, Failure, FailureCode, Problem, quoted};
 use holdfast_packet::Nanos;
 use holdfast_pki::CRL_POINTS_MAX;
 use std::collections::BTreeSet;
@@ -64,7 +64,7 @@ impl CrlKeeper {
         issuers
             .collect::<BTreeSet<_>>()
             .into_iter()
-            .map(|issuer| Problem::delta_crl_missing(format_args!("{issuer:?}")))
+            .map(|issuer| Problem::delta_crl_missing(quoted(&issuer)))
             .chain(self.point_notices(cx, unix_s))
     }
 

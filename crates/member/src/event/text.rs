@@ -4,7 +4,7 @@ use super::{
     FAILING_OPEN, FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause, neighbor,
 };
 use crate::plural::counted;
-use holdfast_api::SaChange;
+use holdfast_api::{SaChange, quoted};
 use holdfast_cluster::{HoldKind, MemberId};
 use std::fmt;
 
@@ -181,18 +181,9 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::FailOpen { service: Some(service), .. } => write!(f, "new flows of service {service} no longer go to unhealthy targets (fail_open has ended)"),
             Self::FailOpen { active: true, .. } => f.write_str(FAILING_OPEN),
             Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets (fail_open has ended)"),
-            Self::NatPortsExhausted { address, identity, ports, host: Some(host), .. } => write!(
-                f,
-                "host {host} has used up its part of the {ports} NAT ports that {identity:?} has on {address}: the host's new flows are dropped"
-            ),
-            Self::NatPortsExhausted { address, identity, ports, is_address_full: true, .. } => write!(
-                f,
-                "{address} is out of NAT ports: new flows of {identity:?}, which has {ports} ports, are dropped"
-            ),
-            Self::NatPortsExhausted { address, identity, ports, .. } => write!(
-                f,
-                "{identity:?} has used up its share of the NAT ports of {address}: new flows beyond its {ports} ports are dropped"
-            ),
+            Self::NatPortsExhausted { address, identity, ports, host: Some(host), .. } => write!(f, "host {host} has used up its part of the {ports} NAT ports that {} has on {address}: the host's new flows are dropped", quoted(&identity)),
+            Self::NatPortsExhausted { address, identity, ports, is_address_full: true, .. } => write!(f, "{address} is out of NAT ports: new flows of {}, which has {ports} ports, are dropped", quoted(&identity)),
+            Self::NatPortsExhausted { address, identity, ports, .. } => write!(f, "{} has used up its share of the NAT ports of {address}: new flows beyond its {ports} ports are dropped", quoted(&identity)),
             Self::FlowTableFull { worker } => write!(
                 f,
                 "the flow table of worker {worker} is full and loses established TCP flows: raise `flows` in [dpdk]"

@@ -3,7 +3,9 @@
 use crate::event::neighbor;
 use crate::member::Member;
 use crate::plural::counted;
-use holdfast_api::{BgpList, BgpListRequest, Done, Failure, FailureCode, Problem, ResetBgp};
+use holdfast_api::{
+    BgpList, BgpListRequest, Done, Failure, FailureCode, Problem, ResetBgp, quoted,
+};
 use holdfast_packet::Nanos;
 
 /// The maximum number of sessions on a page, which keeps the controller's turn short.
@@ -31,7 +33,7 @@ impl Member {
         let named = named.filter(|(_, it)| peer_id.is_empty() || it.peer_id == *peer_id);
         let ids: Vec<u64> = named.map(|(id, _)| id).collect();
         if ids.is_empty() {
-            let message = format!("no BGP session of {name:?} matches");
+            let message = format!("no BGP session of {} matches", quoted(&name));
             return Err(Failure::of(FailureCode::NotFound, &message, "run `holdfast bgp list`"));
         }
         for id in &ids {

@@ -6,6 +6,7 @@ use crate::operator::targets::changeable_target;
 use crate::{Backend, MemberConfig, ServiceConfig};
 use holdfast_api::{
     Consent, Failure, FailureCode, Finding, FindingCode, ServiceDrain, SettingsPlan, Severity,
+    quoted,
 };
 use holdfast_cluster::limits::DRAINING_TARGETS_MAX;
 use holdfast_cluster::{Command, TargetId};
@@ -111,10 +112,12 @@ fn find_backend<'a>(
     let look = "run `holdfast service list` to see the services and their targets";
     let not_found = |message: String| Failure::of(FailureCode::NotFound, &message, look);
     let found = config.services().iter().find(|it| it.name == service);
-    let found = found.ok_or_else(|| not_found(format!("there is no service {service:?}")))?;
+    let found =
+        found.ok_or_else(|| not_found(format!("there is no service {}", quoted(&service))))?;
     let id = config.targets().iter().find(|it| it.name == target).map(|it| it.id);
     let backend = found.backends.iter().find(|it| Some(it.target) == id);
-    let backend = backend
-        .ok_or_else(|| not_found(format!("service {service:?} has no target {target:?}")))?;
+    let backend = backend.ok_or_else(|| {
+        not_found(format!("service {} has no target {}", quoted(&service), quoted(&target)))
+    })?;
     Ok((found, *backend))
 }

@@ -2,7 +2,7 @@
 
 use crate::member::Member;
 use crate::routing::{RouteStatus, RouteView, TunnelId};
-use holdfast_api::{Failure, FailureCode, Route, RouteList, RouteListRequest};
+use holdfast_api::{Failure, FailureCode, Route, RouteList, RouteListRequest, quoted};
 use holdfast_cluster::BgpPath;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ impl Member {
         if !name.is_empty()
             && !self.cx.config.connection(name).is_some_and(|it| it.is_route_based())
         {
-            let message = format!("there is no route-based connection {name:?}");
+            let message = format!("there is no route-based connection {}", quoted(&name));
             let next_action = "run `holdfast config show`, and look for the option `routing`";
             return Err(Failure::of(FailureCode::NotFound, &message, next_action));
         }

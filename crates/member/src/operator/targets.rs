@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::member::Member;
 use crate::networks::balancing::BackendStatus;
 use crate::{Delivery, NoticeState, OpenFlows, TargetReport};
-use holdfast_api::{Failure, FailureCode};
+use holdfast_api::{Failure, FailureCode, quoted};
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_packet::{MacAddr, Nanos};
 use std::net::IpAddr;
@@ -126,7 +126,7 @@ pub(super) fn changeable_target(cx: &Context, name: &str) -> Result<TargetId, Fa
     let Some(target) = targets.iter().find(|target| target.name == name) else {
         let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
         let next_action = format!("use one of: {}", names.join(", "));
-        let message = format!("there is no target {name:?}");
+        let message = format!("there is no target {}", quoted(&name));
         return Err(Failure::of(FailureCode::NotFound, &message, &next_action));
     };
     if cx.replica.is_leader() { Ok(target.id) } else { Err(cx.not_owner()) }

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::operator::Operations;
 use holdfast_api::{
-    CreateToken, Failure, FailureCode, SetListener, TokenInfo, TokenList, TokenRole,
+    CreateToken, Failure, FailureCode, SetListener, TokenInfo, TokenList, TokenRole, quoted,
 };
 use holdfast_cluster::{ApiCommand, ApiListener, ApiToken, Command, MemberCommand};
 use holdfast_packet::Nanos;
@@ -79,7 +79,7 @@ impl Operations {
         name: String,
     ) -> Result<(), Failure> {
         if !cx.replica.state().api().tokens.contains_key(&name) {
-            let message = format!("there is no token {name:?}");
+            let message = format!("there is no token {}", quoted(&name));
             return Err(Failure::of(FailureCode::NotFound, &message, "see `holdfast token list`"));
         }
         let text = format!("token {name} is revoked");

@@ -5,7 +5,7 @@
 
 use crate::limits;
 use crate::member::Member;
-use holdfast_api::{Failure, FailureCode, Trace, TraceRequest, TracedMessage};
+use holdfast_api::{Failure, FailureCode, Trace, TraceRequest, TracedMessage, quoted};
 use holdfast_cluster::IkeSpi;
 use holdfast_ike::{PeerAddress, Traced};
 use holdfast_packet::Nanos;
@@ -61,7 +61,7 @@ impl Member {
         messages: impl Iterator<Item = &'a Traced>,
     ) -> Result<BTreeSet<IpAddr>, Failure> {
         let connection = self.cx.config.connection(name).ok_or_else(|| {
-            let message = format!("there is no connection {name:?}");
+            let message = format!("there is no connection {}", quoted(&name));
             Failure::of(FailureCode::NotFound, &message, "see `holdfast connection list`")
         })?;
         let configured = connection.remote_addresses.iter().filter_map(PeerAddress::ip);

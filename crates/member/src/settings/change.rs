@@ -9,7 +9,7 @@ use super::{history, kept, keys, withdrawals};
 use crate::context::Outputs;
 use crate::io::{Discarded, Output};
 use crate::limits;
-use holdfast_api::{Failure, FailureCode, SettingChange, SettingChangeKind};
+use holdfast_api::{Failure, FailureCode, SettingChange, SettingChangeKind, quoted};
 use holdfast_cluster::limits::SettingsLimits;
 use holdfast_cluster::{
     ChangeMetadata, HASH_PASSWORDS, SettingEdit, SettingMap, Settings, SettingsCommand, level,
@@ -202,7 +202,8 @@ impl Edited {
         settings: &Settings,
     ) -> Result<Self, Failure> {
         if let Some(SettingEdit { name, .. }) = edits.iter().find(|it| it.is_amendment()) {
-            let message = format!("nothing has changed: {name:?} is not the name of a setting");
+            let message =
+                format!("nothing has changed: {} is not the name of a setting", quoted(&name));
             return Err(Failure::of(FailureCode::ConfigInvalid, &message, "correct the name"));
         }
 

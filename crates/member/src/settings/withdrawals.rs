@@ -5,6 +5,7 @@
 
 use super::history::{differing, options, statements, with_options_of};
 use crate::limits;
+use holdfast_api::quoted;
 use holdfast_cluster::{Amendment, Setting, SettingEdit, SettingMap, Settings, Undo};
 use holdfast_options::daemon::{ca, connection, user};
 use time::OffsetDateTime;
@@ -22,7 +23,8 @@ pub fn parse_expiry(text: &str) -> Result<u64, String> {
     let expiry = unix_s(text).or_else(end_of_day).ok().filter(|_| !text.contains(char::is_control));
     expiry.and_then(|it| u64::try_from(it).ok()).ok_or_else(|| {
         format!(
-            "{text:?} is not a date such as 2030-06-30, or a time such as 2030-06-30T17:00:00+02:00"
+            "{} is not a date such as 2030-06-30, or a time such as 2030-06-30T17:00:00+02:00",
+            quoted(&text)
         )
     })
 }

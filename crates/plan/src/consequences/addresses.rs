@@ -5,7 +5,7 @@
 
 use super::report::{Consequence, Report};
 use super::{Change, subject_of};
-use holdfast_api::{FindingCode, Severity};
+use holdfast_api::{FindingCode, Severity, quoted};
 use holdfast_datapath::Prefix;
 use holdfast_ike::address_after;
 use holdfast_ipsec::{AddressRange, ConnectionId, RangeWidths};
@@ -368,24 +368,33 @@ impl Effect {
 
         let predicate = match self {
             Self::Loses => format!(
-                "lose {list} to connection {other:?}, whose range is narrower, even while it has no tunnel"
+                "lose {list} to connection {}, whose range is narrower, even while it has no tunnel",
+                quoted(&other)
             ),
-            Self::Leaves => format!("leave {list} to connection {other:?}"),
-            Self::Yields => format!("leave the traffic for {list} to connection {other:?}"),
+            Self::Leaves => format!("leave {list} to connection {}", quoted(&other)),
+            Self::Yields => {
+                format!("leave the traffic for {list} to connection {}", quoted(&other))
+            }
             Self::Returns => format!(
-                "return the traffic for {list} to connection {other:?} once that has a tunnel"
+                "return the traffic for {list} to connection {} once that has a tunnel",
+                quoted(&other)
             ),
             Self::Meets(Standing::Apart | Standing::Backup) => {
-                format!("have connection {other:?} as a backup for {list}")
+                format!("have connection {} as a backup for {list}", quoted(&other))
             }
             Self::Meets(Standing::Equal) => {
-                format!("share {list} with connection {other:?}, whose peers can take the traffic")
+                format!(
+                    "share {list} with connection {}, whose peers can take the traffic",
+                    quoted(&other)
+                )
             }
             Self::Meets(Standing::Preferred) => format!(
-                "lose the traffic for {list} to connection {other:?} while that has a tunnel"
+                "lose the traffic for {list} to connection {} while that has a tunnel",
+                quoted(&other)
             ),
             Self::Meets(Standing::Overriding) => format!(
-                "lose the traffic for {list} to connection {other:?}, whose partial map_remote overrides the metrics"
+                "lose the traffic for {list} to connection {}, whose partial map_remote overrides the metrics",
+                quoted(&other)
             ),
             Self::TakesInside => {
                 format!("get {list}, which hosts of the inside network can then no longer use")

@@ -3,7 +3,7 @@
 use super::reach::{Gain, Reach};
 use super::report::Consequence;
 use super::{Change, Consequences, subject_of};
-use holdfast_api::{FindingCode, Severity};
+use holdfast_api::{FindingCode, Severity, quoted};
 use holdfast_config::edit::setting_name;
 use holdfast_ike::{Forecast, LoginChange, Party};
 use holdfast_member::Connection;
@@ -107,21 +107,21 @@ impl Consequences {
                 };
                 let predicate = match login.party {
                     _ if edited.is_some_and(|it| it.disabled) => {
-                        format!("be refused while connection {:?} is disabled", from.name)
+                        format!("be refused while connection {} is disabled", quoted(&from.name))
                     }
                     Party::PeersOf(_) => {
                         "be refused at the next login with their present settings".to_owned()
                     }
                     _ => format!(
-                        "be refused at the next login, instead of getting connection {:?}",
-                        from.name
+                        "be refused at the next login, instead of getting connection {}",
+                        quoted(&from.name)
                     ),
                 };
                 add(FindingCode::LoginLost, !is_named && !is_withdrawn, predicate, true);
             }
             (None, Some(to)) => {
                 let predicate =
-                    format!("get connection {:?} at a login that is refused today", to.name);
+                    format!("get connection {} at a login that is refused today", quoted(&to.name));
                 match is_named_user || is_regrouped || forecast.changes(&to.name) {
                     true => add(FindingCode::LoginMoves, false, predicate, true),
                     false => add(FindingCode::AccessWidened, true, predicate, true),
@@ -129,8 +129,9 @@ impl Consequences {
             }
             (Some(from), Some(to)) => {
                 let moves = format!(
-                    "get connection {:?} instead of {:?} at the next login",
-                    to.name, from.name
+                    "get connection {} instead of {} at the next login",
+                    quoted(&to.name),
+                    quoted(&from.name)
                 );
                 let is_stranded = !is_named
                     && !forecast.changes(&from.name)
@@ -149,8 +150,9 @@ impl Consequences {
                     || is_regrouped && !to.admission.groups.is_empty();
                 if gain != Gain::None {
                     let predicate = format!(
-                        "get more access, because connection {:?} allows more than {:?}",
-                        to.name, from.name
+                        "get more access, because connection {} allows more than {}",
+                        quoted(&to.name),
+                        quoted(&from.name)
                     );
                     add(
                         FindingCode::AccessWidened,

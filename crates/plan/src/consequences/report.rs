@@ -1,6 +1,6 @@
 //! Gathers the subjects of equal consequences into a bounded number of findings.
 
-use holdfast_api::{Finding, FindingCode, SUBJECTS_MAX, Severity};
+use holdfast_api::{Finding, FindingCode, SUBJECTS_MAX, Severity, quoted};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of findings with one code and severity that a preview describes. One more
@@ -103,8 +103,8 @@ const fn summary_of(code: FindingCode) -> &'static str {
 /// Names the first subjects, and counts the others.
 fn listed(subjects: &BTreeSet<String>) -> String {
     let name = |subject: &String| match subject.split_once('.') {
-        Some(("connection", name)) => format!("peers of connection {name:?}"),
-        Some(("user", name)) => format!("user {name:?}"),
+        Some(("connection", name)) => format!("peers of connection {}", quoted(&name)),
+        Some(("user", name)) => format!("user {}", quoted(&name)),
         // An identity is already escaped.
         Some(("peer", identity)) => format!("peer \"{identity}\""),
         _ => subject.clone(),

@@ -4,7 +4,7 @@
 use super::reach::{CLIENT_PORT, Gain, Reach, flow_to};
 use super::report::{Consequence, Report};
 use super::{Change, subject_of};
-use holdfast_api::{FindingCode, Severity};
+use holdfast_api::{FindingCode, Severity, quoted};
 use holdfast_datapath::{Prefix, ServiceDefinition};
 use holdfast_ike::Identity;
 use holdfast_ipsec::{AccessRule, ServiceId, TrafficSelector};
@@ -92,7 +92,7 @@ pub(super) fn compare(
                     Severity::Warning
                 },
                 subject: subject_of(&new.name),
-                predicate: format!("no longer reach the service {:?}", service.name),
+                predicate: format!("no longer reach the service {}", quoted(&service.name)),
                 is_certain: true,
                 remedy: "add the service's addresses to local_ts, and its name to any allow list",
             });

@@ -8,6 +8,7 @@ use crate::cli::bootstrap::{
 };
 use crate::config::shared::text_of;
 use crate::config::{MEMBERS_MAX, Network, files, parse_prefix};
+use holdfast_api::quoted;
 use holdfast_options::stored;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -169,7 +170,7 @@ impl<'a> Validator<'a> {
         let directory = self.arguments.folder.file_name().and_then(|name| name.to_str());
         let name = self.arguments.name.as_deref().or(directory).unwrap_or_default();
         if !is_name(name) {
-            let what = format!("{name:?} is not a valid cluster name");
+            let what = format!("{} is not a valid cluster name", quoted(&name));
             self.problem(what, format_args!("set --name to a name of {NAME_FORM}"));
             return None;
         }
@@ -195,7 +196,7 @@ impl<'a> Validator<'a> {
                 continue;
             };
             if !is_name(name) {
-                let what = format!("{option} {word}: {name:?} is not a valid name");
+                let what = format!("{option} {word}: {} is not a valid name", quoted(&name));
                 self.problem(what, format_args!("use {NAME_FORM}"));
             } else if !seen.insert(name) {
                 self.problem(
@@ -227,7 +228,7 @@ impl<'a> Validator<'a> {
                 );
             }
             let Some(address) = socket_address(value, PORT_DEFAULT) else {
-                let what = format!("--member {name}: {value:?} is not an IP address");
+                let what = format!("--member {name}: {} is not an IP address", quoted(&value));
                 self.problem(what, format_args!("write {name}=10.99.0.1 or {name}=10.99.0.1:7000"));
                 continue;
             };
@@ -260,7 +261,7 @@ impl<'a> Validator<'a> {
             };
             member.second_address = socket_address(value, member.address.port());
             if member.second_address.is_none() {
-                let what = format!("{option} {name}: {value:?} is not an IP address");
+                let what = format!("{option} {name}: {} is not an IP address", quoted(&value));
                 self.problem(what, format_args!("write {name}=10.98.0.1 or {name}=10.98.0.1:7000"));
             }
         }
@@ -281,7 +282,8 @@ impl<'a> Validator<'a> {
             };
             member.inside_address = value.parse::<Ipv4Addr>().ok().filter(|it| taken.insert(*it));
             if member.inside_address.is_none() {
-                let what = format!("{option} {name}: {value:?} is not an unused IPv4 address");
+                let what =
+                    format!("{option} {name}: {} is not an unused IPv4 address", quoted(&value));
                 self.problem(what, "give each member its own address, such as 192.0.2.201");
             }
         }
@@ -414,7 +416,7 @@ impl<'a> Validator<'a> {
         let mut targets = Vec::new();
         for (name, value) in self.named("--target", &self.arguments.targets, "web1=192.0.2.11") {
             let Ok(address) = value.parse() else {
-                let what = format!("--target {name}: {value:?} is not an IPv4 address");
+                let what = format!("--target {name}: {} is not an IPv4 address", quoted(&value));
                 self.problem(what, format_args!("write {name}=192.0.2.11"));
                 continue;
             };

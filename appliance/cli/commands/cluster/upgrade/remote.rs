@@ -1,7 +1,7 @@
 //! Runs commands on a cluster member over SSH, each with a timeout.
 
 use crate::cli::answer::{Exit, Fault};
-use holdfast_api::FailureCode;
+use holdfast_api::{FailureCode, quoted};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::process::{Command, Output, Stdio};
@@ -44,7 +44,8 @@ impl Remote<'_> {
         if path.strip_prefix(PREFIX).is_some_and(|it| it.chars().all(char::is_alphanumeric)) {
             return Ok(PrivateDirectory { remote: self, path });
         }
-        let what = format!("`mktemp` on {} printed {path:?} instead of a directory", self.login);
+        let what =
+            format!("`mktemp` on {} printed {} instead of a directory", self.login, quoted(&path));
         Err(Fault::of(FailureCode::RemoteFailed, what, "check that the login shell prints nothing"))
     }
 

@@ -178,7 +178,7 @@ impl Applicant<'_> {
 
 /// Lists group names with their control characters escaped, because a certificate may contain any.
 fn quoted<'a>(groups: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
-    groups.into_iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(separator)
+    groups.into_iter().map(|group| holdfast_api::quoted(&group)).collect::<Vec<_>>().join(separator)
 }
 
 impl IkeSa {

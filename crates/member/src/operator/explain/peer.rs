@@ -31,7 +31,7 @@ impl Member {
 
 fn groups(admission: &Admission, own: &[String]) -> Option<Step> {
     let quoted = |names: &[String], separator: &str| {
-        names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(separator)
+        names.iter().map(|name| holdfast_api::quoted(&name)).collect::<Vec<_>>().join(separator)
     };
     let (own, required) = (quoted(own, ", "), quoted(&admission.groups, " or "));
     let found = match (own.is_empty(), required.is_empty()) {
