@@ -156,7 +156,11 @@ impl State {
     /// Returns the state of a confirmed mapping after a server's segment with these flags.
     #[inline(always)]
     pub(super) const fn after_reply(self, flags: u8) -> Self {
-        self.after(flags, Self::SERVER_FIN, Self::SERVER_RESET)
+        // A client may open a new connection from the port of one that only one end has closed. The
+        // server's SYN shows that the earlier FIN no longer counts.
+        let outdated =
+            if flags & tcp::FLAG_SYN == 0 { 0 } else { Self::CLIENT_FIN | Self::SERVER_FIN };
+        Self(self.0 & !outdated).after(flags, Self::SERVER_FIN, Self::SERVER_RESET)
     }
 
     #[inline(always)]

@@ -311,6 +311,20 @@ fn forged_reset_and_syn_neither_end_nor_redirect_a_direct_connection() {
 }
 
 #[test]
+fn new_direct_connection_on_a_half_closed_mapping_forgets_the_earlier_fin() {
+    let mut owner = Gateway::new();
+    let connection = owner.open(client(0, 5_000));
+    owner.passes_reply(connection, FIN);
+
+    // The client vanishes without a FIN, and later waits for a slow response on the same port.
+    assert_eq!(owner.open(connection.client).external, connection.external);
+    owner.passes_request(connection, FIN);
+    owner.run_for_s(30);
+    assert_eq!(owner.open_flows(), 1);
+    owner.passes_reply(connection, ACK);
+}
+
+#[test]
 fn thousand_short_direct_connections_a_second_never_lack_a_port() {
     const PER_STEP: u32 = STEP_MS as u32;
     let mut owner = Gateway::new();
