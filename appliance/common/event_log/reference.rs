@@ -49,6 +49,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "The switchover to member `to` has failed. The message gives the reason.",
             ),
             (
+                "direct_connections_reset",
+                "The new owner's copy of the direct clients' NAT mappings was out of date, so it resets their connections rather than risk sending one client's data to another. `connections` is the number of open connections in that copy.",
+            ),
+            (
                 "keys_spent",
                 "The new owner cannot be sure that it has the latest state, for example after a power loss on all members or a restore from backup. It rekeys all Child SAs so that no sequence number is used twice.",
             ),

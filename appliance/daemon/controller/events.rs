@@ -103,6 +103,9 @@ fn log(event: &MemberEvent) {
         MemberEvent::KeysSpent { child_sas } => {
             log::warn!(event = "keys_spent", child_sas, "{event}");
         }
+        MemberEvent::DirectConnectionsReset { connections } => {
+            log::warn!(event = "direct_connections_reset", connections, "{event}");
+        }
         MemberEvent::OwnershipLost { owner, .. } => log::warn!(
             event = "ownership_lost",
             member = owner.member.0,

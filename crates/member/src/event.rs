@@ -49,6 +49,12 @@ pub enum MemberEvent {
         /// be outdated.
         child_sas: usize,
     },
+    /// The new owner has discarded its copy of the direct clients' NAT mappings, because their ports
+    /// may belong to other clients by now.
+    DirectConnectionsReset {
+        /// The number of open connections in the copy.
+        connections: usize,
+    },
     /// This member is no longer the owner of the common address.
     OwnershipLost {
         /// The member, boot counter and epoch under which this member was the owner until now.

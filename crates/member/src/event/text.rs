@@ -61,6 +61,11 @@ write!(f, "; {left} did not start because the owner changed")?;
                 "rekeying every Child SA ({child_sas} in total) because the stored sequence numbers may be out of date: \
                  too few members kept running since the last owner (after a cluster-wide power loss, a restore from backup or a forced quorum)"
             ),
+            Self::DirectConnectionsReset { connections } => write!(
+                f,
+                "resetting every direct connection with NAT ({connections} known here) because this member's copy of their \
+                 mappings was out of date at the failover"
+            ),
             Self::OwnershipLost { owner, cause } => write!(f, "{owner} is no longer the owner: {cause}"),
             Self::OwnerChanged { owner } => write!(f, "the common address is owned by {owner}"),
             Self::OwnerFailed { owner, cause, detected_in_ms } => {

@@ -60,24 +60,31 @@ impl Inheritance {
         }
     }
 
+    /// Returns whether this member would keep its copy if it followed the owner of `epoch` now.
+    pub(super) fn is_safe(&self, epoch: u64, now: Nanos) -> bool {
+        self.source.is_safe(Some(epoch), now)
+    }
+
     /// Leaves only safe mappings in the table of the owner of `epoch`, which follows `last_epoch`.
+    /// Returns the number of open connections that it has discarded.
     pub(super) fn take_over(
         &mut self,
         table: &NatTable,
         last_epoch: Option<u64>,
         epoch: u64,
         now: Nanos,
-    ) {
+    ) -> usize {
         let source = std::mem::replace(&mut self.source, Source::Own { epoch });
-        if !source.is_safe(last_epoch, now) && !mutated(Mutation::OutdatedDirectMappingsKept) {
-            table.discard_direct();
-        }
+        let is_kept =
+            source.is_safe(last_epoch, now) || mutated(Mutation::OutdatedDirectMappingsKept);
+        let discarded = if is_kept { 0 } else { table.discard_direct() };
 
         let (source, bytes) = std::mem::take(&mut self.handshakes);
         if source.is_safe(last_epoch, now) {
             let all = bytes.chunks(DirectHandshake::LEN).filter_map(DirectHandshake::from_bytes);
             all.for_each(|handshake| table.adopt_handshake(&handshake));
         }
+        discarded
     }
 }
 

@@ -16,6 +16,7 @@ use super::inheritance::Inheritance;
 use super::saving::Saver;
 use super::table::NatKeeper;
 use crate::context::Context;
+use crate::event::MemberEvent;
 use crate::generated::{NatAck, NatMappings};
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::{MemberId, Mutation, Owner, mutated};
@@ -445,7 +446,9 @@ impl Receiver {
             for record in batch.records.chunks(NatRecord::LEN).filter_map(NatRecord::from_bytes) {
                 table.apply(&record);
             }
-            self.has_all |= batch.completes == Some(copy);
+            // A standby is not ready while a takeover would discard the direct clients' mappings.
+            let keeps_direct = !table.has_direct() || self.inheritance.is_safe(batch.epoch, now);
+            self.has_all = keeps_direct && (self.has_all || batch.completes == Some(copy));
             let clock = table.has_direct().then_some(now.0);
             let ack = NatAck { epoch: batch.epoch, number: batch.number, copy, clock };
             cx.out.send(from, &MemberMessage::NatAck(ack));
@@ -463,7 +466,51 @@ impl Receiver {
         self.apply(cx, keeper, now);
         self.waiting.clear();
         let last_epoch = previous.map(|owner| owner.epoch.0);
-        self.inheritance.take_over(keeper.table(), last_epoch, cx.replica.term(), now);
+        let connections =
+            self.inheritance.take_over(keeper.table(), last_epoch, cx.replica.term(), now);
+        if connections > 0 {
+            cx.out.event(MemberEvent::DirectConnectionsReset { connections });
+        }
         (self.newest, self.has_all) = ((cx.replica.term(), 0), true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_packet::ipv4::PROTOCOL_TCP;
+
+    /// The protocol number in a direct client's record.
+    const PROTOCOL_DIRECT: u8 = 253;
+
+    fn record(address: Ipv4Addr, protocol: u8) -> NatRecord {
+        let words = [0, u64::from(address.to_bits()) << 32, u64::from(protocol), 2_000];
+        NatRecord::from_bytes(&words.map(u64::to_be_bytes).concat()).unwrap()
+    }
+
+    #[test]
+    fn changes_of_direct_clients_leave_half_of_the_window_to_peers() {
+        let peer = record(Ipv4Addr::new(192, 0, 2, 100), PROTOCOL_TCP);
+        let direct = record(Ipv4Addr::new(192, 0, 2, 102), PROTOCOL_DIRECT);
+        let changes = Changes {
+            peers: vec![peer],
+            direct: vec![direct; DIRECT_BATCH_RECORDS],
+            ..Changes::default()
+        };
+
+        // The standby acknowledges nothing, so the window only fills.
+        let (mut standby, keeper) = (Standby::default(), NatKeeper::default());
+        let mut direct_sent = 0;
+        for _ in 0..WINDOW_BATCHES {
+            let batch = standby
+                .fill(NatMappings::default(), &changes, &keeper, Nanos::from_secs(100), false)
+                .expect("a batch with the peer's change");
+            let records = batch.records.chunks(NatRecord::LEN).filter_map(NatRecord::from_bytes);
+            let (directs, peers): (Vec<_>, Vec<_>) = records.partition(NatRecord::is_direct);
+
+            assert_eq!(peers, [peer]);
+            direct_sent += directs.len();
+        }
+        assert_eq!(direct_sent, WINDOW_RECORDS / 2);
     }
 }

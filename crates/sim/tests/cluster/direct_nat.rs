@@ -58,6 +58,18 @@ fn switch_over(world: &mut World) {
     world.run_for_ms(20);
 }
 
+/// Runs the simulation until the owner's status counts a standby as ready.
+fn await_ready_standby(world: &mut World) {
+    for _ in 0..TIMEOUT_MS {
+        let (_, status) = world.verdict(owner(world)).expect("a status");
+        if status.problems.iter().all(|it| it.known_code() != Some(ProblemCode::NoStandbyReady)) {
+            return;
+        }
+        world.run_for_ms(1);
+    }
+    panic!("no standby is ready");
+}
+
 #[track_caller]
 fn assert_reaches(world: &mut World, clients: impl IntoIterator<Item = u16>) {
     assert_eq!(world.push_to_direct_clients(), BTreeSet::from_iter(clients));
@@ -98,8 +110,25 @@ fn switchovers_keep_the_newest_direct_connections_and_their_handshakes() {
     });
     assert_reaches(&mut world, FIRST.chain(SECOND));
 
+    await_ready_standby(&mut world);
     switch_over(&mut world);
     assert_reaches(&mut world, FIRST.chain(SECOND));
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn second_failover_keeps_direct_connections_as_soon_as_the_status_has_a_ready_standby() {
+    let mut world = serving(Setup::default());
+    world.connect_direct(FIRST);
+    let first = owner(&world);
+    world.ask(first, OperatorRequest::handover(None));
+    run_until_replaced(&mut world, first);
+
+    // The standbys need a round trip to learn that their copies are from an earlier owner.
+    world.run_for_ms(3);
+    await_ready_standby(&mut world);
+    crash_owner(&mut world);
+    assert_reaches(&mut world, FIRST);
     assert_invariants(&mut world);
 }
 
@@ -158,6 +187,11 @@ fn successor_that_lagged_longer_than_ports_rest_resets_the_direct_connections() 
     world.heal();
     run_until_replaced(&mut world, first);
     world.run_for_ms(100);
+    let is_reset = |event: &MemberEvent| match event {
+        MemberEvent::DirectConnectionsReset { connections } => *connections == FIRST.len(),
+        _ => false,
+    };
+    assert_eq!(count(&world, is_reset), 1);
     assert_eq!(world.poll_direct_client(FIRST.start), Some(DirectState::Reset));
     assert_reaches(&mut world, []);
     assert_eq!(ports(&world), BTreeSet::new(), "the server's connections are reset too");

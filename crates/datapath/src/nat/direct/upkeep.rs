@@ -263,11 +263,16 @@ impl NatTable {
         }
     }
 
-    /// Removes all mappings of direct clients, without reporting them as changes.
-    pub fn discard_direct(&self) {
-        for nat in self.direct.iter() {
-            (0..BLOCKS).for_each(|block| nat.clear(block));
+    /// Removes all mappings of direct clients, without reporting them as changes. Returns the number
+    /// of open connections among them.
+    #[must_use]
+    pub fn discard_direct(&self) -> usize {
+        let mut open = 0;
+        for block in self.direct_blocks(None) {
+            open += self.direct_connections(block).filter(|it| !it.state.is_closed()).count();
+            self.clear_direct(block);
         }
+        open
     }
 
     /// Returns the confirmed mappings of direct clients in a block.
