@@ -126,7 +126,10 @@ active_directory() {
 
 # real_servers [PART...]: follows docs/services.md with a database and web servers.
 real_servers() {
-  step "Patroni and nginx" install_packages postgresql patroni python3-etcd python3-psycopg2 etcd-server nginx curl dnsmasq-base
+  step "nginx" install_packages nginx curl dnsmasq-base
+  if [[ ${1:--} == -* || " $* " == *" database "* ]]; then
+    step "Patroni" install_packages postgresql patroni python3-etcd python3-psycopg2 etcd-server
+  fi
   build_for_sites
   step "site servers" run_sites servers "$@"
 }

@@ -7,6 +7,7 @@
                                    +-- infra: DNS, and Patroni's etcd
 
 The operator works on a standby. Only www1 and www2, which use direct return, know about the gateway.
+Only the part `database` needs PostgreSQL, Patroni and etcd.
 """
 
 import json
@@ -200,17 +201,21 @@ def start_patroni(server: Machine, role: str) -> None:
     eventually(lambda: server.run(f"curl -fsS http://{address}:8008/{role}"))
 
 
-def build(site: Site, manual: Manual) -> Office:
-    router = add_router(site)
-    infra, url = add_host(site, "infra", RESOLVER), f"http://{RESOLVER}:2379"
-    start_program(infra, "dns", "dnsmasq --no-daemon --no-resolv --conf-file=/dev/null --address=/#/")
-    start_program(infra, "etcd", f"etcd --data-dir /var/lib/etcd --listen-client-urls {url} --advertise-client-urls {url}")
-
-    servers = {name: add_host(site, name, address) for name, address in (WEB_SERVERS | RETURN_SERVERS | DATABASES).items()}
-    for name in WEB_SERVERS | RETURN_SERVERS:
-        start_nginx(servers[name])
+def start_databases(servers: dict[str, Machine]) -> None:
+    url = f"http://{RESOLVER}:2379"
+    etcd = f"etcd --data-dir /var/lib/etcd --listen-client-urls {url} --advertise-client-urls {url}"
+    start_program(servers["infra"], "etcd", etcd)
     start_patroni(servers["db1"], "primary")
     start_patroni(servers["db2"], "replica")
+
+
+def build(site: Site, manual: Manual) -> Office:
+    router = add_router(site)
+    addresses = {"infra": RESOLVER} | WEB_SERVERS | RETURN_SERVERS | DATABASES
+    servers = {name: add_host(site, name, address) for name, address in addresses.items()}
+    start_program(servers["infra"], "dns", "dnsmasq --no-daemon --no-resolv --conf-file=/dev/null --address=/#/")
+    for name in WEB_SERVERS | RETURN_SERVERS:
+        start_nginx(servers[name])
 
     members = start_cluster(site)
     members[0].run(f"echo {PASSWORD} | holdfast user add bob --profile strongswan")
@@ -270,6 +275,7 @@ def https(office: Office) -> None:
 
 def database(office: Office) -> None:
     """A client keeps writing through a switchover of the database, a failover of the gateway, and a second switchover."""
+    start_databases(office.servers)
     office.manual.follow(PAGE, "Balance a database").run(office.standby(), "holdfast service add primary")
     office.expect_roles("db1", "db2")
     office.query(PRIMARY, "CREATE TABLE written (number integer)")
@@ -365,4 +371,4 @@ def maintenance(office: Office) -> None:
 
 
 PARTS = [web, firewall, https, database, direct_nat, direct_return, maintenance]
-NEEDS: dict[object, list[object]] = {firewall: [web], https: [web], direct_nat: [web], maintenance: [web]}
+NEEDS: dict[object, list[object]] = {firewall: [web], https: [web], maintenance: [web]}
