@@ -93,7 +93,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
 /// Monitor and configure Holdfast, a high-availability IPsec/IKEv2 gateway and load balancer.
 ///
 /// A cluster consists of members (nodes). One member, the owner, holds the common address (the
-/// cluster VIP), terminates the tunnels and forwards their traffic to targets (backend servers). If
+/// cluster VIP), terminates the tunnels and balances each service over its servers (targets). If
 /// the owner fails, a standby takes over. Most commands talk to the holdfastd daemon on this
 /// machine.
 #[derive(Debug, Parser)]
