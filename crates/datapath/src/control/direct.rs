@@ -165,8 +165,12 @@ impl Tables {
         if is_forwarded(source) { Ok(()) } else { Err(DropReason::DirectSource) }
     }
 
-    /// Returns whether a peer could send `flow`. A remote range that stands for "anywhere" only counts
-    /// while its tunnel is up.
+    /// Returns whether a peer could send `flow`.
+    ///
+    /// A remote range that stands for "anywhere" counts only while an SA or a route covers the source.
+    /// Until then no peer's packet can have that source, and no server can take such a range as proof of
+    /// a peer. Blocking the range for good would shut out every client. SAs and routes are in the log,
+    /// so every member reaches the same verdict (invariant 7).
     pub(crate) fn is_from_peers_address(&self, flow: &Flow) -> bool {
         let (source, book) = (flow.addresses().0, self.access.book());
         if book.is_in_remote_range(source) && !self.is_behind_tunnel(source) {

@@ -13,6 +13,8 @@ use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{AccessRule, DropReason, ServiceId};
+use holdfast_packet::ipv4::PROTOCOL_ICMP;
+use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -162,6 +164,10 @@ impl<P: Port> Nodes<P> {
         known: Option<FlowInfo>,
     ) -> Explanation {
         let tables = context.tables;
+        if matches!(flow.protocol(), PROTOCOL_ICMP | PROTOCOL_ICMPV6) {
+            return self.explain_direct_ping(context, flow);
+        }
+
         let admitted = tables.admit_direct(flow);
         let nat = admitted.ok().and_then(|it| it.nat);
         let mapped = match (flow, nat.and_then(|address| tables.nat.direct(address))) {
@@ -191,6 +197,20 @@ impl<P: Port> Nodes<P> {
             to_peer: largest,
             ..Explanation::BLANK
         }
+    }
+
+    /// Explains a clear ping, which the owner answers itself.
+    fn explain_direct_ping(&self, context: &Context<'_>, flow: &Flow) -> Explanation {
+        let (tables, (_, destination)) = (context.tables, flow.addresses());
+        let answered = match context.lease.refusal() {
+            Some(reason) => Err(reason),
+            None if tables.is_own(destination) => Ok(()),
+            None if tables.has_other_uses(destination) => Err(DropReason::DirectClosed),
+            None => tables.admit_ping(flow),
+        };
+
+        let largest = answered.map(|()| self.io.mtu(Side::Inside));
+        Explanation { is_direct: true, to_target: largest, to_peer: largest, ..Explanation::BLANK }
     }
 
     fn mtu_to_target(

@@ -24,7 +24,7 @@ pub(crate) use syns::Syn;
 
 use crate::state::key::Key;
 use closing::Closing;
-use direct::DIRECT;
+use direct::is_direct;
 use eviction::{EvictionCandidate, EvictionCost, Shares};
 use holdfast_packet::{Flow, Nanos, PackedFlow, ipv4};
 use reopening::{REOPENINGS, Reopening, UNDECIDED};
@@ -394,7 +394,7 @@ impl<K: Key> FlowTable<K> {
             is_open: open_for.is_some(),
             timeout_ms: open_for.map_or(0, milliseconds),
             is_inherited: set.is_tcp(way) && *self.details.get(at)?.syns.get(way)? == LastSyn::NONE,
-            is_direct: *self.details.get(at)?.peers.get(way)? == DIRECT,
+            is_direct: is_direct(*self.details.get(at)?.peers.get(way)?),
         })
     }
 
@@ -444,7 +444,9 @@ impl<K: Key> FlowTable<K> {
             });
             match self.shares.victim(&residents, peer, role) {
                 // A report that peers lack room must not depend on what strangers send.
-                Some((way, EvictionCost::Established)) if peers.get(way) != Some(&DIRECT) => {
+                Some((way, EvictionCost::Established))
+                    if !peers.get(way).copied().is_some_and(is_direct) =>
+                {
                     (way, Inserted::EvictedEstablished)
                 }
                 Some((way, _)) => (way, Inserted::Evicted),

@@ -487,6 +487,12 @@ fn owner_answers_the_pings_of_admitted_sources_only() {
     }
     assert_eq!(bench.metric(Metric::EchoAnswered), 2);
     assert_refused(&mut bench, &ping(ROUTED), DropReason::DirectSource);
+
+    let explained = [OFFICE, ROUTED].map(|from| {
+        let ping = FlowKey { protocol: ipv4::PROTOCOL_ICMP, ..key(flow(from, WEB)) };
+        explain(&mut bench, ping).to_target.err()
+    });
+    assert_eq!(explained, [None, Some(DropReason::DirectSource)]);
 }
 
 #[test]
@@ -540,6 +546,32 @@ fn flood_of_syns_and_acks_evicts_no_established_direct_connection() {
         send_all(&mut bench, Side::Outside, CLIENT_MAC, &crowd(3_000, flags));
     }
     assert_reaches(&mut bench, Side::Inside, &segment(flow, ACK), 1);
+}
+
+#[test]
+fn new_direct_flows_get_entries_seconds_after_a_flood_of_forged_connections() {
+    let (mut bench, older) = (serving(), flow(OFFICE, WEB));
+    for flags in [SYN, ACK] {
+        assert_reaches(&mut bench, Side::Inside, &segment(older, flags), 1);
+    }
+
+    bench.now = bench.now.plus_secs(4);
+    let pairs = crowd(3_000, SYN).into_iter().zip(crowd(3_000, ACK));
+    let flood: Vec<_> = pairs.flat_map(<[Vec<u8>; 2]>::from).collect();
+    send_all(&mut bench, Side::Outside, CLIENT_MAC, &flood);
+    assert_eq!(flows(&mut bench).len(), 512);
+
+    bench.now = bench.now.plus_secs(4);
+    let newer = [flow("192.0.2.51:4000", WEB), flow("192.0.2.52:4000", WEB)];
+    for (flow, flags) in newer.into_iter().flat_map(|it| [(it, SYN), (it, ACK)]) {
+        assert_reaches(&mut bench, Side::Inside, &segment(flow, flags), 1);
+    }
+
+    // Only its entry keeps a flow on the draining target.
+    set_backends(&mut bench, FIRST_DRAINS);
+    for flow in newer.into_iter().chain([older]) {
+        assert_reaches(&mut bench, Side::Inside, &segment(flow, ACK), 1);
+    }
 }
 
 #[test]

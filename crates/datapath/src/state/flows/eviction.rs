@@ -8,7 +8,7 @@
 //!    keep all others out by filling it first.
 //! 4. Otherwise the new flow is forwarded without being remembered.
 
-use super::{DIRECT, Role, WAYS};
+use super::{Role, WAYS, is_direct};
 use std::cmp::Reverse;
 
 /// The loss that evicting a flow causes, from least to most.
@@ -86,7 +86,7 @@ impl Shares {
         let all = || residents.iter().enumerate();
         let brief = all().filter(|(_, flow)| flow.eviction_cost == EvictionCost::Brief);
         let victim = brief.max_by_key(|(_, flow)| flow.idle).or_else(|| {
-            let direct = all().filter(|(_, flow)| flow.peer == DIRECT);
+            let direct = all().filter(|(_, flow)| is_direct(flow.peer));
             if let Some(victim) = direct.max_by_key(|(_, flow)| flow.idle) {
                 return Some(victim);
             }

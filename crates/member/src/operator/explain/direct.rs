@@ -4,6 +4,8 @@ use super::Findings;
 use super::journey::{dropped, is_before_the_target, known, step, target_reason};
 use holdfast_api::{Journey, Step};
 use holdfast_ipsec::DropReason;
+use holdfast_packet::ipv4::PROTOCOL_ICMP;
+use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 
 pub(super) fn to_target(findings: &Findings) -> Journey {
     let end = &findings.explanation.to_target;
@@ -11,6 +13,11 @@ pub(super) fn to_target(findings: &Findings) -> Journey {
     steps.extend(admission(findings));
     if is_before_the_target(end) {
         return dropped(steps, end, findings);
+    }
+
+    if matches!(findings.flow.protocol(), PROTOCOL_ICMP | PROTOCOL_ICMPV6) {
+        steps.push(step("way", "the owner answers pings itself, whether or not a target is up"));
+        return finished(steps, findings, "the owner");
     }
 
     let Some(target) = &findings.target else {
