@@ -461,6 +461,14 @@ problems! {
     DirectPathFailed = direct_path_failed(target, service, source, fix) about target:
         "target {target} answers no TCP handshake of service {service} from {source}, on the path of direct clients",
         "{fix}";
+    /// The probe's source is not a client's, or its port lies in a range. This is a notice.
+    DirectPathUnverified = direct_path_unverified(target, service, source, fix) about target:
+        "the path of direct clients to target {target} of service {service} is unverified, because the target accepts no probe from {source}",
+        "if the clients are served, no action is needed; otherwise {fix}";
+    /// This is a notice, because strangers can cause it.
+    DirectPortsScarce = direct_ports_scarce(address, used, ports, handshakes) about address:
+        "new direct connections may be dropped, because {used} of the {ports} ports of {address} are taken, {handshakes} of them by unfinished handshakes",
+        "give each busy service its own NAT address, or use direct return; many unfinished handshakes mean a SYN flood or a server that does not answer";
     DirectAddressAnswered = direct_address_answered(target, address) about target:
         "target {target} answers ARP or neighbor discovery for the service address {address}, and takes direct clients from the gateway",
         "on the target, keep the address on lo only, and set net.ipv4.conf.all.arp_ignore=1 and arp_announce=2";

@@ -89,6 +89,15 @@ pub struct DirectUsage {
     pub handshakes: u32,
 }
 
+impl DirectUsage {
+    /// Returns whether so little is free that the SYNs of the busiest hosts may be refused.
+    #[must_use]
+    pub const fn is_scarce(self) -> bool {
+        self.handshakes >= HANDSHAKES_MAX.saturating_sub(self.handshakes)
+            || self.used >= HOST_PORTS_PER_FREE_PORT * self.ports.saturating_sub(self.used)
+    }
+}
+
 /// The mapping of one port, in one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]

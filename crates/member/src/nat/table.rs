@@ -11,9 +11,10 @@ use crate::networks::tables::Slots;
 use crate::replacement::Relisting;
 use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
+use holdfast_api::Problem;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
-use holdfast_datapath::{NatBlock, NatPeer, NatTable, NatUsage, SkippedPorts};
+use holdfast_datapath::{DirectUsage, NatBlock, NatPeer, NatTable, NatUsage, SkippedPorts};
 use holdfast_ipsec::{SaSlot, Spi, WorkerLayout};
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -407,6 +408,16 @@ impl NatKeeper {
         let all = || self.options.addresses.iter().filter(|_| self.options.is_on);
         let free = all().map(|it| ports(self.usable(*it).without(&state.nat().taken(*it))));
         (all().map(|it| ports(self.usable(*it))).sum(), free.sum())
+    }
+
+    /// Returns a notice for each NAT address of direct clients that is short of ports.
+    pub(crate) fn direct_notices(&self) -> impl Iterator<Item = Problem> {
+        self.table.direct_addresses().filter_map(|address| {
+            let usage = self.table.direct(address)?.usage();
+            let DirectUsage { ports, used, handshakes } = usage;
+            let notice = || Problem::direct_ports_scarce(address, used, ports, handshakes);
+            usage.is_scarce().then(notice)
+        })
     }
 
     /// Returns the first block in the table after `block`, or the very first for `None`.

@@ -340,9 +340,10 @@ impl Member {
             named: named.cloned(),
             local: target.as_ref().is_some_and(|target| target.member == Some(self.cx.config.id)),
             target,
-            silence: explanation
-                .target
-                .and_then(|id| self.targets.silence_problem(config, TargetId(id))),
+            silence: explanation.target.and_then(|id| match explanation.is_direct {
+                true => self.targets.direct_problem(config, TargetId(id), destination),
+                false => self.targets.silence_problem(config, TargetId(id)),
+            }),
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),
             explanation,
         };

@@ -285,6 +285,7 @@ impl Member {
             .chain(self.drained_target_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
+            .chain(self.tables.nat.direct_notices())
             .chain(self.networks.host_reports().flat_map(|it| it.notices.clone()))
             .chain(self.marks.notices(&self.cx, now))
             .chain(self.steering.notice(now))

@@ -88,9 +88,10 @@ impl Silence {
             peers: name_peers(cx, tables, clients, destination),
         });
         // The judge's verdict on a backend replaces that of the probes, because it moves flows.
-        let silent = direct.failures().chain(prober.failures()).chain(judge.silent()).collect();
+        let silent = prober.failures().chain(judge.silent()).collect();
         let mtus = prober.mtus(now, |target| tables.balancer.is_target(target));
-        let findings = Findings { silent, ignored: ignored.collect(), mtus };
+        let findings =
+            Findings { silent, ignored: ignored.collect(), direct: direct.failures(), mtus };
 
         let (before, after) = (&self.findings.silent, &findings.silent);
         for backend in before.keys().chain(after.keys()) {
@@ -268,12 +269,23 @@ impl Targets {
         self.silence.findings.problem(config, backend)
     }
 
+    /// Describes the failure of the direct clients' path to a backend, if that path has failed.
+    pub(crate) fn direct_problem(
+        &self,
+        config: &MemberConfig,
+        backend: TargetId,
+        address: IpAddr,
+    ) -> Option<Problem> {
+        let mut failures = self.silence.findings.direct.iter();
+        failures.find(|it| it.backend == backend && it.served.ip() == address)?.problem(config)
+    }
+
     /// Reports the silent targets.
     pub(crate) fn silence_problems(&self, config: &MemberConfig, add: &mut impl FnMut(Problem)) {
         self.silence.findings.problems(config, add);
     }
 
-    /// Returns the notices about targets that fail for some peers only.
+    /// Returns the notices about targets that fail for some peers only, or perhaps for direct clients.
     pub(crate) fn silence_notices(&self, config: &MemberConfig) -> Vec<Problem> {
         self.silence.findings.notices(config)
     }

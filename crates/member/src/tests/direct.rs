@@ -181,24 +181,42 @@ fn new_member_waits_for_an_address_that_no_target_should_hold() {
     }
 }
 
+/// Runs the member, and returns the codes of its problems and of its notices about direct clients.
+fn findings_after(lan: &mut Lan, seconds: u64) -> [Vec<String>; 2] {
+    lan.run(seconds);
+    let status = lan.member.status(lan.now);
+    [&status.problems, &status.notices].map(|all| {
+        all.iter().map(|it| it.code.clone()).filter(|code| code.starts_with("direct_")).collect()
+    })
+}
+
 #[test]
 fn direct_path_fails_while_a_target_ignores_its_source() {
-    let cases: [(Delivery, IpAddr, [IpAddr; 2]); 3] = [
-        (Delivery::Nat, SPARE.into(), [NAT.into(), TARGET.into()]),
-        (Delivery::Clear, SPARE.into(), [INSIDE.into(), SPARE.into()]),
-        (Delivery::Clear, SPARE_V6.into(), [INSIDE_V6.into(), SPARE_V6.into()]),
+    let failed: [Vec<&str>; 2] = [vec!["direct_path_failed"], vec![]];
+    let unverified: [Vec<&str>; 2] = [vec![], vec!["direct_path_unverified"]];
+    let cases: [(Delivery, IpAddr, u16, [IpAddr; 2], _); 4] = [
+        (Delivery::Nat, SPARE.into(), 80, [NAT.into(), TARGET.into()], &failed),
+        (Delivery::Clear, SPARE_V6.into(), 80, [INSIDE_V6.into(), SPARE_V6.into()], &failed),
+        // A firewall may admit only the clients' prefixes, or only some ports of a range.
+        (Delivery::Clear, SPARE.into(), 80, [INSIDE.into(), SPARE.into()], &unverified),
+        (Delivery::Nat, SPARE.into(), 89, [NAT.into(), TARGET.into()], &unverified),
     ];
-    for (delivery, address, ends) in cases {
-        let mut lan = lan_with(delivery, &[address]);
-        assert_eq!(problems_after(&mut lan, 10), [""; 0]);
+    for (delivery, address, last_port, ends, expected) in cases {
+        let mut lan = Lan::new(|it| {
+            add_service(it, delivery, &[address]);
+            it.services[0].ports = vec![(80, last_port)];
+        });
+        lan.neighbours.push(TARGET.into());
+        assert_eq!(findings_after(&mut lan, 10).concat(), [""; 0]);
         assert!(lan.contacts.contains(&ends));
         assert_eq!(lan.resets, 1, "one probe was accepted, and its handshake ended");
 
         lan.filtering.push(ends[1]);
-        assert_eq!(problems_after(&mut lan, 20), ["direct_path_failed t1"]);
+        assert_eq!(&findings_after(&mut lan, 20), expected);
+        assert!(!lan.member.targets.is_silent_anywhere(TargetId(1)), "the peers keep the target");
 
         lan.filtering.clear();
-        assert_eq!(problems_after(&mut lan, 21), [""; 0]);
+        assert_eq!(findings_after(&mut lan, 21).concat(), [""; 0]);
     }
 }
 

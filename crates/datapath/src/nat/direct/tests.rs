@@ -381,12 +381,14 @@ fn forged_flood_gets_a_quarter_of_the_direct_ports_and_few_resets_and_ends_withi
         }
 
         assert!(owner.nat().usage().handshakes > HANDSHAKES_MAX * 9 / 10);
+        assert!(owner.nat().usage().is_scarce());
         if hosts == 200 {
             // A few hosts leave places to the others, unless one shares its counter with them.
             assert!((1..4).any(|host| owner.syn(client(hosts + host, 5_000)).is_ok()));
         }
         assert_eq!(owner.run_for_s(8), []);
         assert_eq!(owner.nat().usage().used, 1);
+        assert!(!owner.nat().usage().is_scarce());
         owner.open(client(0, 5_000));
     }
 }

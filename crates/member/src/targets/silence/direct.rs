@@ -8,13 +8,15 @@
 //! | NAT           | from `direct_nat` to the target's address      | admits and reaches the NAT address  |
 //! | direct return | from the inside address to the service address | holds that address and serves at it |
 //!
-//! Its source port is 500, which no NAT mapping has.
+//! Its source port is 500, which no NAT mapping has. A failure moves no flow and takes no target from
+//! the peers. It is only a notice if a target that serves all its clients could cause it too.
 
-use super::findings::{Findings, Silent, Symptom};
+use super::findings::Findings;
 use super::port_on_target;
-use crate::config::{Delivery, MemberConfig, TargetConfig};
+use crate::config::{Delivery, MemberConfig, ServiceConfig, TargetConfig};
 use crate::limits;
 use crate::member::Member;
+use holdfast_api::Problem;
 use holdfast_cluster::TargetId;
 use holdfast_packet::path_test::{self, Answer};
 use holdfast_packet::udp::PORT_IKE;
@@ -32,8 +34,70 @@ struct Ends {
     destination: SocketAddr,
 }
 
-/// The backends that a path serves, each with the address and port that its clients connect to.
-type Users = Vec<(TargetId, SocketAddr)>;
+/// The backends that a path serves.
+#[derive(Debug, Default)]
+struct Users {
+    /// Each backend, with the address and port that its clients connect to.
+    backends: Vec<(TargetId, SocketAddr)>,
+    /// Whether a reset is a failure, because a server must listen on the port.
+    needs_listener: bool,
+}
+
+impl Users {
+    /// Returns the failures that a failure of the path stands for.
+    fn failures(&self) -> impl Iterator<Item = DirectFailure> {
+        self.backends.iter().map(|&(backend, served)| DirectFailure { backend, served })
+    }
+}
+
+/// A backend that answers no probe for the service address and port `served`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DirectFailure {
+    pub(super) backend: TargetId,
+    pub(super) served: SocketAddr,
+}
+
+impl DirectFailure {
+    /// Describes the failure, if the clients must fail too.
+    pub(super) fn problem(&self, config: &MemberConfig) -> Option<Problem> {
+        self.describe(config).and_then(|(problem, is_certain)| is_certain.then_some(problem))
+    }
+
+    /// Describes the failure, if a firewall may drop nothing but the probes.
+    pub(super) fn notice(&self, config: &MemberConfig) -> Option<Problem> {
+        self.describe(config).and_then(|(notice, is_certain)| (!is_certain).then_some(notice))
+    }
+
+    fn describe(&self, config: &MemberConfig) -> Option<(Problem, bool)> {
+        let (target, Some(service)) = config.backend(self.backend)? else { return None };
+        let (address, port) =
+            (self.served.ip(), port_on_target(config, Some(service), self.served));
+        let source = config.traffic.as_ref()?.direct_probe_source(service, target, address)?;
+        let fix = match target.delivery {
+            Delivery::Nat => format!(
+                "let the target's firewall admit {source} on port {port}, and check the target's route to that address"
+            ),
+            Delivery::Clear | Delivery::Marked => format!(
+                "give the target the address {address} as in docs/targets.md, let its server listen there, and let its firewall admit {source} on port {port}"
+            ),
+        };
+
+        let is_clients_source = target.delivery == Delivery::Nat
+            || service.direct.as_ref()?.from.iter().any(|it| it.contains(source));
+        let is_certain = is_clients_source && is_single_port(service, self.served.port());
+        let (target, service) = (&target.name, &service.name);
+        let problem = match is_certain {
+            true => Problem::direct_path_failed(target, service, source, fix),
+            false => Problem::direct_path_unverified(target, service, source, fix),
+        };
+        Some((problem, is_certain))
+    }
+}
+
+/// Returns whether a service lists `port` alone. A server need not listen on every port of a range.
+fn is_single_port(service: &ServiceConfig, port: u16) -> bool {
+    service.ports.contains(&(port, port))
+}
 
 #[derive(Debug)]
 struct Path {
@@ -50,15 +114,13 @@ struct Path {
 pub(super) struct DirectProber {
     paths: BTreeMap<Ends, Path>,
     number: u16,
-    /// The backends whose paths have failed under the previous owner, until the first round.
-    inherited: BTreeSet<TargetId>,
+    /// The failures under the previous owner, until the first round.
+    inherited: BTreeSet<DirectFailure>,
 }
 
 impl DirectProber {
     pub(super) fn inherit(findings: &Findings) -> Self {
-        let failed = findings.silent.iter().filter(|(_, it)| it.symptom == Symptom::Direct);
-        let inherited = failed.map(|(backend, _)| *backend).collect();
-        Self { paths: BTreeMap::new(), number: 0, inherited }
+        Self { paths: BTreeMap::new(), number: 0, inherited: findings.direct.clone() }
     }
 
     /// Replaces the paths with those that are `wanted`, and returns the probes that are due.
@@ -66,11 +128,11 @@ impl DirectProber {
         let mut before = std::mem::take(&mut self.paths);
         let inherited = std::mem::take(&mut self.inherited);
         for (ends, users) in wanted {
-            let has_failed = users.iter().any(|(backend, _)| inherited.contains(backend));
+            let has_failed = users.failures().any(|it| inherited.contains(&it));
             let path = before.remove(&ends).unwrap_or_else(|| {
                 self.number = self.number.wrapping_add(2);
                 let misses = if has_failed { limits::TARGET_PROBE_MISSES } else { 0 };
-                Path { users: Vec::new(), number: self.number, due: now, misses }
+                Path { users: Users::default(), number: self.number, due: now, misses }
             });
             self.paths.insert(ends, Path { users, ..path });
         }
@@ -90,35 +152,29 @@ impl DirectProber {
         probes
     }
 
-    /// Takes in an answer, and returns the paths on which it may have left a handshake open. A reset
-    /// is no success, because the target would refuse the clients too.
+    /// Takes in an answer, and returns the paths on which it may have left a handshake open.
     fn on_answer(&mut self, now: Nanos, answer: Answer) -> Vec<Ends> {
         let mut candidates = Vec::new();
-        if !answer.is_accepted {
-            return candidates;
-        }
-
         for (ends, path) in self.paths.iter_mut().filter(|(it, _)| it.source == answer.to) {
             if path.number.wrapping_add(1) == answer.number {
-                (path.misses, path.due) = (0, now.plus_ms(limits::TARGET_PROBE_MS));
-                return vec![*ends];
+                if answer.is_accepted || !path.users.needs_listener {
+                    (path.misses, path.due) = (0, now.plus_ms(limits::TARGET_PROBE_MS));
+                }
+                candidates = vec![*ends];
+                break;
             }
             // An unknown number is that of a previous owner's handshake, which blocks its path.
             if path.misses > 0 && candidates.len() < limits::TARGET_PROBES_PER_ROUND {
                 candidates.push(*ends);
             }
         }
-        candidates
+        if answer.is_accepted { candidates } else { Vec::new() }
     }
 
     /// Returns the backends whose paths have failed.
-    pub(super) fn failures(&self) -> impl Iterator<Item = (TargetId, Silent)> {
+    pub(super) fn failures(&self) -> BTreeSet<DirectFailure> {
         let failed = self.paths.values().filter(|it| it.misses > limits::TARGET_PROBE_MISSES);
-        let finding = |&(backend, destination): &(TargetId, SocketAddr)| {
-            let symptom = Symptom::Direct;
-            (backend, Silent { destination, answers_other_ports: false, symptom, permit: None })
-        };
-        failed.flat_map(|it| &it.users).map(finding).take(limits::SILENT_BACKENDS_MAX)
+        failed.flat_map(|it| it.users.failures()).take(limits::SILENT_BACKENDS_MAX).collect()
     }
 }
 
@@ -137,10 +193,8 @@ fn wanted_paths(
     let targets: BTreeMap<_, _> = config.targets().iter().map(|it| (it.id, it)).collect();
     let mut room = limits::DIRECT_PATHS_MAX;
     for service in services {
-        // A server need not listen on every port of a range.
-        let Some((port, _)) = service.ports.iter().find(|(first, last)| first == last) else {
-            continue;
-        };
+        let single = service.ports.iter().find(|(first, last)| first == last);
+        let Some((port, _)) = single.or(service.ports.first()) else { continue };
 
         for served in service.direct_addresses().map(|it| SocketAddr::new(it, *port)) {
             let port = port_on_target(config, Some(service), served);
@@ -158,7 +212,9 @@ fn wanted_paths(
             });
 
             for (ends, backend) in paths.take(room) {
-                wanted.entry(ends).or_default().push((backend, served));
+                let users = wanted.entry(ends).or_default();
+                users.backends.push((backend, served));
+                users.needs_listener |= single.is_some();
                 room -= 1;
             }
         }

@@ -1,6 +1,7 @@
 //! The results of judging handshakes, as `holdfast status` shows them and standbys receive them.
 
 use super::SilentBackends;
+use super::direct::DirectFailure;
 use crate::config::{Delivery, MemberConfig};
 use crate::generated::{SilenceReport, SilentBackend, TargetMtu};
 use crate::limits;
@@ -8,7 +9,7 @@ use crate::plural::counted;
 use holdfast_api::Problem;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{TrialPermit, mark_overhead};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// The MTU that IPv6 requires, and below which a target is of little use.
@@ -23,8 +24,6 @@ pub(super) enum Symptom {
     Reset,
     /// It answers neither peers nor probes, whatever the other backends do.
     Probed,
-    /// It accepts no probes on the path of direct clients.
-    Direct,
 }
 
 /// The verdict on a backend that answers nobody at `destination`.
@@ -49,13 +48,19 @@ pub(super) struct Ignored {
 pub(super) struct Findings {
     pub(super) silent: BTreeMap<TargetId, Silent>,
     pub(super) ignored: Vec<Ignored>,
+    /// The failed paths of direct clients. They say nothing about the peers' path, so they make no
+    /// backend silent.
+    pub(super) direct: BTreeSet<DirectFailure>,
     /// The targets whose paths carry no packets of 1500 bytes, with their MTUs.
     pub(super) mtus: BTreeMap<TargetId, u16>,
 }
 
 impl Findings {
     pub(super) fn is_empty(&self) -> bool {
-        self.silent.is_empty() && self.ignored.is_empty() && self.mtus.is_empty()
+        self.silent.is_empty()
+            && self.ignored.is_empty()
+            && self.direct.is_empty()
+            && self.mtus.is_empty()
     }
 
     pub(super) fn avoided(&self) -> SilentBackends {
@@ -69,6 +74,9 @@ impl Findings {
         if let more @ 1.. = self.silent.len().saturating_sub(limits::SERVICE_PROBLEMS_SHOWN) {
             add(Problem::more_service_problems(counted(more, "further silent target")));
         }
+
+        let direct = self.direct.iter().filter_map(|it| it.problem(config));
+        direct.take(limits::SERVICE_PROBLEMS_SHOWN).for_each(&mut *add);
 
         let has_ipv6 = config.addresses().is_some_and(|it| it.v6.is_some());
         let too_small = self.mtus.iter().filter_map(|(id, mtu)| {
@@ -115,23 +123,9 @@ impl Findings {
                 "run `holdfast-target status` on the target, and repeat its setup from docs/targets.md",
             ),
         };
-        let named = service;
         let service = service.map_or("default", |it| &it.name);
         let name = &target.name;
         Some(match symptom {
-            Symptom::Direct => {
-                let source =
-                    config.traffic.as_ref()?.direct_probe_source(named?, target, address)?;
-                let fix = match target.delivery {
-                    Delivery::Nat => format!(
-                        "let the target's firewall admit {source} on port {port}, and check the target's route to that address"
-                    ),
-                    Delivery::Clear | Delivery::Marked => format!(
-                        "give the target the address {address} as in docs/targets.md, let its server listen there, and let its firewall admit {source} on port {port}"
-                    ),
-                };
-                Problem::direct_path_failed(name, service, source, fix)
-            }
             Symptom::Unanswered => Problem::target_silent(name, service, destination, cause, fix),
             Symptom::Reset => Problem::target_resets(name, service, destination, port),
             Symptom::Probed => Problem::target_path_failed(name, service, destination, cause, fix),
@@ -143,7 +137,9 @@ impl Findings {
             let (target, _) = config.backend(it.backend)?;
             Some(Problem::target_ignores_peers(&target.name, it.destination, &it.peers))
         };
-        self.ignored.iter().filter_map(notice).collect()
+        let direct = self.direct.iter().filter_map(|it| it.notice(config));
+        let direct = direct.take(limits::SERVICE_PROBLEMS_SHOWN);
+        self.ignored.iter().filter_map(notice).chain(direct).collect()
     }
 
     pub(super) fn to_wire(&self) -> SilenceReport {
@@ -154,8 +150,14 @@ impl Findings {
             is_avoided: it.permit.is_some(),
             resets: it.symptom == Symptom::Reset,
             is_probed: it.symptom == Symptom::Probed,
-            is_direct: it.symptom == Symptom::Direct,
+            is_direct: false,
             peers: String::new(),
+        });
+        let direct = self.direct.iter().map(|it| SilentBackend {
+            backend: it.backend.0,
+            destination: it.served.to_string(),
+            is_direct: true,
+            ..SilentBackend::default()
         });
         let ignoring = self.ignored.iter().map(|it| SilentBackend {
             backend: it.backend.0,
@@ -165,7 +167,7 @@ impl Findings {
         });
         let mtus = self.mtus.iter().map(|(id, mtu)| TargetMtu { target: id.0, mtu: (*mtu).into() });
         SilenceReport {
-            silent: silent.collect(),
+            silent: silent.chain(direct).take(limits::SILENT_BACKENDS_MAX).collect(),
             ignoring: ignoring.collect(),
             mtus: mtus.collect(),
         }
@@ -174,7 +176,15 @@ impl Findings {
     /// Returns the findings in the owner's report. Backends keep their permits, so that a repeated
     /// report changes nothing.
     pub(super) fn updated_by(&self, report: SilenceReport) -> Self {
-        let silent = report.silent.iter().take(limits::SILENT_BACKENDS_MAX).filter_map(|it| {
+        let listed = |is_direct: bool| {
+            let of_path = report.silent.iter().filter(move |it| it.is_direct == is_direct);
+            of_path.take(limits::SILENT_BACKENDS_MAX)
+        };
+        let direct = listed(true).filter_map(|it| {
+            let served = it.destination.parse().ok()?;
+            Some(DirectFailure { backend: TargetId(it.backend), served })
+        });
+        let silent = listed(false).filter_map(|it| {
             let backend = TargetId(it.backend);
             let permit = self.silent.get(&backend).and_then(|known| known.permit.clone());
             let silent = Silent {
@@ -183,7 +193,6 @@ impl Findings {
                 symptom: match (it.resets, it.is_probed) {
                     (true, _) => Symptom::Reset,
                     (_, true) => Symptom::Probed,
-                    _ if it.is_direct => Symptom::Direct,
                     _ => Symptom::Unanswered,
                 },
                 permit: it.is_avoided.then(|| permit.unwrap_or_default()),
@@ -197,6 +206,11 @@ impl Findings {
         });
         let mtus = report.mtus.iter().take(limits::TARGETS_MAX);
         let mtus = mtus.filter_map(|it| Some((TargetId(it.target), it.mtu.try_into().ok()?)));
-        Self { silent: silent.collect(), ignored: ignored.collect(), mtus: mtus.collect() }
+        Self {
+            silent: silent.collect(),
+            ignored: ignored.collect(),
+            direct: direct.collect(),
+            mtus: mtus.collect(),
+        }
     }
 }

@@ -94,9 +94,7 @@ impl Judge {
             phase: if silent.permit.is_some() { Phase::Waiting } else { Phase::Readmitted },
             permit: silent.permit.clone().unwrap_or_default(),
         };
-        let own = silent
-            .iter()
-            .filter(|(_, it)| !matches!(it.symptom, Symptom::Probed | Symptom::Direct));
+        let own = silent.iter().filter(|(_, it)| it.symptom != Symptom::Probed);
         let verdicts = own.map(|(backend, it)| (*backend, verdict(it))).collect();
         Self { verdicts, ..Self::default() }
     }
