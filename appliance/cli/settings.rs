@@ -328,7 +328,7 @@ pub(super) fn report_dry_run(plan: &SettingsPlan, options: &ConsentOptions) -> O
     let refusal = refusal.or_else(|| options.to_api().refusal(plan)).map(Box::new);
     let (exit, outcome) = match refusal {
         Some(_) if full_disk.is_some() => (
-            Exit::Failure,
+            Exit::Degraded,
             "Dry run: the change would be refused for lack of disk space.".to_owned(),
         ),
         Some(_) => {

@@ -279,7 +279,8 @@ fn serve_on_a_full_disk(members: u8) {
     }
     let dry_run = |words: &[&str]| {
         let answer = setup.cluster.run_cli(owner, &[words, &["--dry-run"]].concat());
-        answer.map_or_else(|error| error.to_string(), |it| it.to_string())
+        // The exit code is 3, as for the change itself, so the answer is not an error here.
+        answer.expect("a plan").to_string()
     };
     let predicted = dry_run(&["user", "add", "bob", "--generate-password"]);
     assert!(predicted.contains("disk_full"), "{predicted}");
