@@ -123,6 +123,8 @@ fn is_whole_day(time: Time) -> bool {
 
 fn readings(text: &str) -> Vec<Reading> {
     let parts = text.split(|it: char| it.is_whitespace() || SEPARATORS.contains(&it));
+    // British and Australian settings write this month with four letters, which jiff does not read.
+    let parts = parts.map(|it| if it.eq_ignore_ascii_case("sept") { "Sep" } else { it });
     let parts: Vec<_> = parts.filter(|it| !it.is_empty()).collect();
     let joined = parts.join("/");
 

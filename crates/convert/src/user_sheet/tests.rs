@@ -196,6 +196,11 @@ fn expiry_dates_are_read_as_spreadsheets_write_them() {
         assert_eq!(rows[0].expires.as_deref(), Some("2035-06-30"), "{cell}");
     }
 
+    for cell in ["30-Sept-35", "30 Sept 2035", "Sept. 30, 2035", "30 September 2035"] {
+        let rows = users(&column("expires", &[cell]));
+        assert_eq!(rows[0].expires.as_deref(), Some("2035-09-30"), "{cell}");
+    }
+
     for cell in ["2035-06-30T17:00:00+02:00", "2035-06-30 15:00:00Z", "2035-06-30T17:00:00+0200"] {
         let expires = users(&column("expires", &[cell])).remove(0).expires.unwrap();
         let expected = holdfast_config::parse_expiry("2035-06-30T15:00:00Z").unwrap();
