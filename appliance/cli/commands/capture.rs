@@ -255,7 +255,7 @@ impl<'a> Recording<'a> {
 
     /// Writes the pcapng statistics blocks at the end of a packet capture, and returns the summary
     /// for the operator.
-    fn finish(mut self, end: End, place: &str) -> Outcome {
+    fn finish(mut self, end: End, file: &str) -> Outcome {
         for ((at, interface), written) in (0..).zip(&self.interfaces).zip(&self.written) {
             let period = [self.started_unix_ns, self.ended_unix_ns];
             let block = pcapng::statistics(at, interface, *written, period);
@@ -266,8 +266,9 @@ impl<'a> Recording<'a> {
             (end, _) => end,
         };
         let packets: u64 = self.written.iter().sum();
+        let place = if file == "-" { "standard output" } else { file };
         match end {
-            End::Wanted | End::Closed => self.summary(packets, place),
+            End::Wanted | End::Closed => self.summary(packets, file, place),
             End::Unwritable(error) => Err(Fault::of(
                 FailureCode::FileAccess,
                 format_args!("cannot write to {place}: {error}"),
@@ -287,15 +288,14 @@ impl<'a> Recording<'a> {
         }
     }
 
-    fn summary(&self, packets: u64, place: &str) -> Outcome {
+    fn summary(&self, packets: u64, file: &str, place: &str) -> Outcome {
         let missed: u64 = self.interfaces.iter().map(|interface| interface.missed).sum();
         let value = json!({
-            "file": place,
+            "file": file,
             "packets": packets,
             "missed": missed,
             "interfaces": self.interfaces,
         });
-        let place = if place == "-" { "standard output" } else { place };
         let text = format!("Wrote {} to {place}", counted(packets, "packet"));
         let mut answer = Answer::new(text, &value)?;
         if missed > 0 {

@@ -130,7 +130,7 @@ fn commands_without_a_runnable_example_fail_with_standard_output_on_a_full_disk(
         "holdfast-target --help",
         "holdfast-witness --version",
     ] {
-        machine.expect(&format!("{line} >/dev/full"), 1, &["cannot write to"]);
+        machine.expect(&format!("{line} >/dev/full"), 1, &["cannot write to standard output"]);
     }
 }
 
