@@ -76,7 +76,8 @@ fn ten_times_as_many_entries_or_named_bytes_as_allowed_are_refused_within_2_s_an
     refuse("config apply", (0..40).map(ca).collect(), "limit of 16 MiB");
 
     refuse("user import", format!("name\nann{}\n", ",x".repeat(2_560)), "256 columns");
-    refuse("config import", "include none\n".repeat(81_920), "8192 include statements");
+    // A pattern without a match does not count towards the limit of files, as a missing file does.
+    refuse("config import", "include none*\n".repeat(81_920), "8192 include statements");
 }
 
 #[test]
