@@ -148,10 +148,11 @@ impl Networks {
     pub(crate) fn inside_routes(
         &self,
         traffic: &Traffic,
+        level: u32,
         machine: &MachineRoutes,
         members: Vec<IpAddr>,
     ) -> InsideRoutes {
-        let routes = traffic.inside_routes(machine);
+        let routes = traffic.inside_routes_at(level, machine);
         let neighbours = if routes.are_closed() { BTreeMap::new() } else { self.inside.known() };
         InsideRoutes { neighbours, members, ..routes }
     }

@@ -23,7 +23,8 @@ pub struct ChangedDefault {
 /// Returns the changed defaults that affect a configuration which the previous release runs.
 #[must_use]
 pub fn changed_defaults(parsed: Parsed<'_>) -> Vec<ChangedDefault> {
-    let all = [peers_via_router, nat_bypass, metadata, crl_points, passwords, replaced_keys];
+    let all =
+        [peers_via_router, nat_bypass, ipv6_routes, metadata, crl_points, passwords, replaced_keys];
     all.into_iter().filter_map(|find| find(parsed)).collect()
 }
 
@@ -88,6 +89,26 @@ fn nat_bypass(parsed: Parsed<'_>) -> Option<ChangedDefault> {
             "inside hosts will reach the peers of {names} only through their source NAT, and no longer at their own IPv4 addresses"
         ),
         remedy: format!("to keep that traffic, {}", before_finalizing(tunnel::ALLOW_NAT_BYPASS)),
+    })
+}
+
+fn ipv6_routes(parsed: Parsed<'_>) -> Option<ChangedDefault> {
+    let own = &parsed.traffic.addresses;
+    if own.ipv6.is_none() || !own.inside_hosts {
+        return None;
+    }
+
+    let is_routed = |range: AddressRange| {
+        let is_service = range.span() == 0 && own.services().any(|it| it == range.first());
+        range.first().is_ipv6() && !is_service
+    };
+    let names = connections(parsed, |it| it.inside_ts().iter().any(|it| is_routed(it.addresses)))?;
+    Some(ChangedDefault {
+        code: "ipv6_routes",
+        what: format!(
+            "on a shared interface or without inside_gateway, the peers of {names} will reach the IPv6 hosts in their local_ts directly, and no longer only through the IPv4 router"
+        ),
+        remedy: "to keep hosts closed, narrow local_ts or add access rules".to_owned(),
     })
 }
 
@@ -171,6 +192,12 @@ mod tests {
         let with = |option: &str, text: &str| format!("{option} = true\n{text}");
         let (to_guests, hidden) =
             (with_acme("local_ts = ['10.61.0.0/24']"), with_acme("source_nat = true"));
+        let dual = |local: &str| {
+            let options =
+                "inside_ipv6 = 'fd00::100', service = ['198.51.100.100', 'fd00:5::1'], common =";
+            let text = with_acme(&format!("local_ts = ['198.51.100.100/32', '{local}']"));
+            text.replacen("common =", options, 1)
+        };
         let trusting = HUB.to_owned() + &ca("ours", CA);
         for (code, affected, spared) in [
             ("peers_via_router", &to_guests, with("tunnel.peers_via_router", &to_guests)),
@@ -186,6 +213,7 @@ mod tests {
                 &hidden,
                 with_acme("source_nat = true\nallow = ['0.0.0.0/0']\nallow_both_ways = true"),
             ),
+            ("ipv6_routes", &dual("fd00::/64"), dual("fd00:5::1/128")),
             ("metadata_addresses", &with_acme("local_ts = ['100.64.0.0/10']"), HUB.to_owned()),
             ("crl_distribution_points", &trusting, format!("{trusting}crl_url = []\n")),
             ("hash_passwords", &HUB.to_owned(), format!("ike.hash_passwords = false\n{HUB}")),

@@ -377,6 +377,9 @@ problems! {
     PathUnverified = path_unverified(hosts):
         "the peers' path is unverified: every test is ignored or refused by {hosts}",
         "check that host and its firewall; to stop the tests, set `addresses.path_tests = false`";
+    Ipv6PathUntested = ipv6_path_untested(router) about router:
+        "the gateway has no IPv6 router, so peers' IPv6 goes to the IPv4 router {router}, and no test shows that it passes",
+        "give the shared interface an IPv6 default route, set `addresses.inside_gateway_ipv6`, or add an IPv6 host to `addresses.path_test_hosts`";
     RouterUnresolved = router_unresolved(address) about address:
         "the router {address} does not answer ARP or neighbour discovery, so peers reach nothing behind it",
         "check the router, its address and its link";

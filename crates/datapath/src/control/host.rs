@@ -273,7 +273,10 @@ impl Tables {
             self.inside_routes.network_of(to).is_some_and(|it| it.length >= route.length)
                 || self.access.book().peer_width(to).is_some_and(|it| it <= route.span())
                 || self.is_own(to)
-                || matches!(to, IpAddr::V4(to) if self.nat.has_address(to));
+                || match to {
+                    IpAddr::V4(to) => self.nat.has_address(to),
+                    IpAddr::V6(_) => self.inside_routes.ignores_machine_v6,
+                };
         (!is_taken && is_forwarded(to)).then_some(route.next_hop)
     }
 }

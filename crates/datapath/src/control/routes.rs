@@ -43,6 +43,8 @@ pub struct InsideRoutes {
     pub gateway: Option<Ipv4Addr>,
     /// The router for IPv6 destinations. Without it, they go to the MAC address of `gateway`.
     pub gateway_v6: Option<Ipv6Addr>,
+    /// Whether IPv6 packets disregard the routes of the member's machine.
+    pub ignores_machine_v6: bool,
     /// The pool addresses within the inside network that peers have now, and the floating NAT
     /// addresses. The owner answers ARP and neighbour solicitations for them.
     pub leased: AddressSet,
@@ -64,11 +66,21 @@ impl InsideRoutes {
 
     /// Returns whether both send every packet to the same MAC address.
     pub(super) fn leads_like(&self, other: &Self) -> bool {
-        let Self { hosts, hosts_v6, gateway, gateway_v6, neighbours, members, learned, leased: _ } =
-            self;
+        let Self {
+            hosts,
+            hosts_v6,
+            gateway,
+            gateway_v6,
+            ignores_machine_v6,
+            neighbours,
+            members,
+            learned,
+            leased: _,
+        } = self;
         (hosts, gateway, neighbours, members, learned)
             == (&other.hosts, &other.gateway, &other.neighbours, &other.members, &other.learned)
             && (hosts_v6, gateway_v6) == (&other.hosts_v6, &other.gateway_v6)
+            && *ignores_machine_v6 == other.ignores_machine_v6
     }
 
     /// Returns the network in which peers reach `address` directly.

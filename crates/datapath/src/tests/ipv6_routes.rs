@@ -115,6 +115,12 @@ fn peers_follow_the_machines_ipv6_routes() {
     ] {
         assert_eq!(send(&mut bench, v6::CLIENT, address(to), port), hop, "[{to}]:{port}");
     }
+
+    bench.tables.inside_routes.ignores_machine_v6 = true;
+    bench.publish();
+    for to in ["fd20::1", "fd20:0:0:9::1"] {
+        assert_eq!(send(&mut bench, v6::CLIENT, address(to), 22), Some(ROUTER_MAC), "{to}");
+    }
 }
 
 #[test]

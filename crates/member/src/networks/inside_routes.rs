@@ -2,9 +2,22 @@
 //! routes of a shared interface.
 
 use crate::config::Traffic;
+use holdfast_cluster::level;
 use holdfast_datapath::{InsideRoutes, MachineRoutes};
 
 impl Traffic {
+    /// Works like [`Self::inside_routes`] for the workers of a cluster at this feature level.
+    ///
+    /// Release 0.3.0 sends all IPv6 to the IPv4 router, and drops it if there is none. While such a
+    /// member may become the owner, all members do that, so that they give the same access (invariant 7).
+    pub(crate) fn inside_routes_at(&self, level: u32, machine: &MachineRoutes) -> InsideRoutes {
+        let routes = self.inside_routes(machine);
+        if level >= level::SAFE_DEFAULTS && self.addresses.v6.is_some() {
+            return routes;
+        }
+        InsideRoutes { hosts_v6: Vec::new(), gateway_v6: None, ignores_machine_v6: true, ..routes }
+    }
+
     /// Returns the networks and routers to which peers' packets go, without any MAC address.
     pub(crate) fn inside_routes(&self, machine: &MachineRoutes) -> InsideRoutes {
         let all = &self.addresses;

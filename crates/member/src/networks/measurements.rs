@@ -112,6 +112,8 @@ pub(super) struct Measurements {
     number: u16,
     last_pool: String,
     missing_router: Option<Problem>,
+    /// The IPv4 router, if it gets the IPv6 of full tunnels and no test takes that path.
+    untested_router: Option<IpAddr>,
     pools: BTreeMap<String, Vacancy>,
     paths: BTreeMap<Ends, (Route, PathTest)>,
     silences: Vec<Silence>,
@@ -183,13 +185,30 @@ impl Measurements {
             for (origin, source) in
                 sources.into_iter().take(limits::PATH_TESTS_MAX.saturating_sub(routes.len()))
             {
-                routes.insert(
-                    Ends { role, host, origin },
-                    Route::new(traffic, Side::Inside, source, hop),
-                );
+                let mut route = Route::new(traffic, Side::Inside, source, hop);
+                // A router need not route a reply from its link-local address (RFC 4007, 9), so an
+                // answer to the machine alone does not show a fault.
+                if matches!(host, IpAddr::V6(it) if it.is_unicast_link_local()) {
+                    route.twin = None;
+                }
+                routes.insert(Ends { role, host, origin }, route);
             }
         }
         routes
+    }
+
+    /// Returns the IPv4 router if it stands in for an IPv6 router without a test. A ping needs an IPv6
+    /// address, and none of that router's is known.
+    fn find_untested_router(&self, traffic: &Traffic, machine: &MachineRoutes) -> Option<IpAddr> {
+        let inside = traffic.inside_routes(machine);
+        let stands_in = traffic.addresses.v6.is_some() && inside.gateway_v6.is_none();
+        let router = IpAddr::V4(inside.gateway.filter(|_| stands_in)?);
+
+        let has_ipv6 = |name: &String| self.pools.get(name).is_some_and(|it| it.free_v6.is_some());
+        let mut origins = traffic.lookups.measurements.routed_v6.iter();
+        let is_used = origins.any(|it| matches!(it, Origin::Pool(name) if has_ipv6(name)));
+        let is_tested = self.paths.values().any(|(it, _)| it.source.is_ipv6() && it.hop == router);
+        (is_used && !is_tested).then_some(router)
     }
 
     /// Forgets the results when the ownership ends.
@@ -331,6 +350,7 @@ impl Member {
         }
         let mut before = std::mem::take(&mut results.paths);
         let silences = std::mem::take(&mut results.silences);
+        results.untested_router = None;
 
         let is_on = traffic.addresses.probes.paths;
         results.missing_router = missing_router(traffic, &tables.machine_routes).filter(|_| is_on);
@@ -370,6 +390,8 @@ impl Member {
             networks.measurements.paths.insert(ends, (route, test));
         }
         networks.measurements.silences = networks.measurements.find_silences(traffic);
+        networks.measurements.untested_router =
+            networks.measurements.find_untested_router(traffic, &tables.machine_routes);
     }
 }
 
@@ -452,6 +474,11 @@ impl Networks {
             size: it.size,
         };
         pools.into_iter().take(limits::POOLS_SHOWN).map(describe).collect()
+    }
+
+    /// Returns a notice if the peers' IPv6 goes to the IPv4 router without a test.
+    pub(crate) fn untested_ipv6_notice(&self) -> Option<Problem> {
+        self.measurements.untested_router.map(Problem::ipv6_path_untested)
     }
 
     /// Returns one notice for all paths that could not be verified.

@@ -600,6 +600,7 @@ impl TablesKeeper {
                 learned: self.routing.learned().clone(),
                 ..networks.inside_routes(
                     traffic,
+                    cx.level(),
                     &self.machine_routes,
                     succession.other_inside_addresses(),
                 )

@@ -290,6 +290,7 @@ impl Member {
             .chain(self.steering.notice(now))
             .chain(self.networks.tied_notice(&self.cx))
             .chain(self.networks.unverified_notice())
+            .chain(self.networks.untested_ipv6_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())
             .chain(self.succession.bond_notices(&self.cx, now))
             .collect()

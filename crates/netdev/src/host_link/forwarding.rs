@@ -67,7 +67,7 @@ impl Forwarding {
             true => MachineNetworks::read(shared, own)?,
             false => MachineNetworks::default(),
         };
-        routes.extend(networks_v6::read(shared)?);
+        routes.extend(networks_v6::read(shared, closes_vpns)?);
         routes.sort_by_key(|it| it.length);
         self.routes = routes;
         let opened = self.open(&interfaces, peers);

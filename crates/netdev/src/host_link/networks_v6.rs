@@ -2,24 +2,36 @@
 //!
 //! Unlike for IPv4, the kernel forwards nothing for peers: IPv6 forwarding is a setting of the whole
 //! machine, which would then ignore its router's advertisements. Routes through other interfaces are
-//! therefore left out.
+//! therefore left out, unless they close another VPN.
 
-use super::networks::{LOOPBACK, ROUTES_MAX, machine_route};
+use super::networks::{LOOPBACK, MachineNetworks, ROUTES_MAX, machine_route};
+use super::other_vpns::IPV6;
 use super::routes::{MAIN, has_ipv6};
 use crate::PEER_METRICS;
 use crate::netlink::KernelRoute;
 use holdfast_packet::route::{MachineRoute, NextHop};
 use std::cmp::Reverse;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr};
-
-/// An arbitrary global address, whose route stands for that to the internet. Nothing is sent there.
-const INTERNET_HOST: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1));
+use std::net::IpAddr;
 
 /// Returns one route for each destination, including the default route, the widest first.
-pub(super) fn read(shared: u32) -> io::Result<Vec<MachineRoute>> {
+pub(super) fn read(shared: u32, closes_vpns: bool) -> io::Result<Vec<MachineRoute>> {
+    if !has_ipv6() {
+        return Ok(Vec::new());
+    }
+
+    let mut networks =
+        MachineNetworks { routes: read_tables(shared)?, ..MachineNetworks::default() };
+    if closes_vpns {
+        networks.close_vpns(&IPV6, shared, false)?;
+    }
+    networks.routes.retain(|it| it.next_hop != NextHop::Kernel);
+    Ok(networks.routes)
+}
+
+fn read_tables(shared: u32) -> io::Result<Vec<MachineRoute>> {
     let mut all = Vec::new();
-    for table in [libc::RT_TABLE_LOCAL.into(), MAIN].into_iter().filter(|_| has_ipv6()) {
+    for table in [libc::RT_TABLE_LOCAL.into(), MAIN] {
         let filter = [(libc::RTA_TABLE, &u32::to_ne_bytes(table)[..])];
         all.extend(KernelRoute::dump(libc::AF_INET6, &filter)?);
     }
@@ -51,8 +63,11 @@ fn next_hop(shared: u32, candidates: &[KernelRoute]) -> Option<NextHop> {
 
     // Only the kernel knows which of several default routers is preferred and reachable.
     let has_choice = best.length == 0 && candidates.len() > 1;
-    let chosen = has_choice.then(|| KernelRoute::to_any(INTERNET_HOST)).flatten();
+    let chosen = has_choice.then(|| KernelRoute::to_any(IPV6.internet_host)).flatten();
     let usable = candidates.iter().filter(|it| it.is_unicast() && it.interface == shared);
-    let route = usable.min_by_key(|it| chosen.is_none_or(|chosen| chosen.router != it.router))?;
-    Some(route.router.map_or(NextHop::OnLink, NextHop::Router))
+    match usable.min_by_key(|it| chosen.is_none_or(|chosen| chosen.router != it.router)) {
+        Some(route) => Some(route.router.map_or(NextHop::OnLink, NextHop::Router)),
+        // VPN clients override the default route with its two halves.
+        None => (best.length > 1).then_some(NextHop::Kernel),
+    }
 }

@@ -134,9 +134,9 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub(super) fn read() -> io::Result<Self> {
+    pub(super) fn read(family: i32) -> io::Result<Self> {
         let mut policy = Self::default();
-        for rule in exchange(&message(libc::RTM_GETRULE, DUMP, &head(libc::AF_INET, 0), &[]))? {
+        for rule in exchange(&message(libc::RTM_GETRULE, DUMP, &head(family, 0), &[]))? {
             let Some(&[_, length, source_length]) = rule.first_chunk() else { continue };
             // A new flow has no source yet, and the table of an uplink may hold a full BGP feed.
             if source_length > 0 && word_at(&rule, 8) & FLAG_INVERT == 0 {

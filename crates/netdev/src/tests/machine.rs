@@ -195,6 +195,34 @@ fn internet_is_closed_while_the_machine_reaches_it_only_through_a_vpn() {
 }
 
 #[test]
+fn ipv6_destinations_behind_a_vpn_are_closed() {
+    let mut machine = WithVpn::new();
+    sh("ip -6 route add default via fe80::1 dev eth0 metric 100
+        ip -6 rule add not fwmark 51820 table 51820
+        ip -6 rule add table main suppress_prefixlength 0");
+    let hosts = ["2001:db8:9::1", "fd20::1", "2001:db8::20"].map(|it| it.parse().unwrap());
+
+    for (route, expected) in [
+        ("default dev wg0 table 51820", [true, true, false]),
+        ("unreachable default table 51820", [true, true, false]),
+        ("default dev wg0 metric 50", [true, true, false]),
+        ("2000::/3 dev wg0", [true, false, false]),
+        ("fd20::/48 dev wg0 table 51820", [false, true, false]),
+        ("default dev wg0 metric 200", [false; 3]),
+        ("fd20::/48 dev eth1", [false; 3]),
+    ] {
+        sh(&format!("ip -6 route add {route}"));
+        machine.site.set_peers(claims().peers);
+        let routes = machine.site.keeper.machine_routes();
+        let is_closed = |host: IpAddr| {
+            routes.iter().rfind(|it| it.contains(host)).unwrap().next_hop == NextHop::OtherVpn
+        };
+        assert_eq!(hosts.map(is_closed), expected, "{route}");
+        sh(&format!("ip -6 route delete {route}"));
+    }
+}
+
+#[test]
 fn networks_of_a_vpn_are_closed_unless_peers_follow_the_main_table_there() {
     let mut machine = WithVpn::new();
     sh("ip rule add priority 5270 table 52; ip rule add priority 5280 to 10.60.0.9/16 table 53

@@ -2,6 +2,7 @@
 
 use super::{HOST, Lan, OWN_V6, ROUTER, edit_pool};
 use crate::{Traffic, limits};
+use holdfast_cluster::level;
 use holdfast_datapath::{AddressesV6, MachineRoutes, Prefix};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::route::{MachineRoute, NextHop};
@@ -65,19 +66,65 @@ fn ipv6_router_comes_from_the_option_then_from_the_machine_and_last_from_ipv4() 
 }
 
 #[test]
-fn ipv6_router_is_resolved_and_tested_from_the_pool() {
-    let mut lan = Lan::new(|it| {
-        carry_ipv6(it);
-        it.addresses.inside_gateway_v6 = Some(ROUTER_V6);
-    });
-    assert_eq!(lan.run(6), [format!("router_unresolved {ROUTER_V6}")]);
+fn ipv6_goes_only_to_the_ipv4_router_while_a_member_may_have_the_previous_release() {
+    let mut traffic = crate::tests::config().traffic.unwrap();
+    traffic.addresses.v6 = Some(AddressesV6 { inside: INSIDE, service: INSIDE });
+    traffic.addresses.inside_hosts = Some(Prefix { address: ROUTER.into(), length: 24 });
+    let machine = machine_with_router(ROUTER_V6);
+
+    for router in [None, Some(ROUTER)] {
+        traffic.addresses.inside_gateway = router;
+        let mixed = traffic.inside_routes_at(level::SAFE_DEFAULTS - 1, &machine);
+        assert_eq!(mixed.router_for(USER.into()), router.map(IpAddr::V4));
+        assert!(mixed.network_of(OWN_V6.into()).is_none() && mixed.ignores_machine_v6);
+
+        let upgraded = traffic.inside_routes_at(level::SAFE_DEFAULTS, &machine);
+        assert!(upgraded.network_of(OWN_V6.into()).is_some() && !upgraded.ignores_machine_v6);
+    }
+}
+
+#[test]
+fn ipv6_router_is_tested_from_the_pool_but_a_link_local_one_need_not_answer() {
+    let global = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1);
+    for (router, problems) in [(global, vec![format!("path_failed {USER}")]), (ROUTER_V6, vec![])] {
+        let mut lan = Lan::new(|it| {
+            carry_ipv6(it);
+            it.addresses.inside_gateway_v6 = Some(router);
+        });
+        assert_eq!(lan.run(6), [format!("router_unresolved {router}")]);
+
+        lan.neighbours.push(router.into());
+        assert_eq!(lan.run(25), [""; 0]);
+        assert!(lan.contacts.contains(&[USER, router].map(IpAddr::V6)), "{:?}", lan.contacts);
+
+        lan.filtering = vec![router.into()];
+        assert_eq!(lan.run(25), problems);
+        assert_eq!(lan.is_unverified(), problems.is_empty());
+    }
+}
+
+#[test]
+fn ipv6_through_the_ipv4_router_is_a_notice_until_it_has_a_router_or_a_test() {
+    let is_untested = |lan: &Lan| {
+        lan.member.status(lan.now).notices.iter().any(|it| it.code == "ipv6_path_untested")
+    };
+    let mut lan = Lan::new(carry_ipv6);
+    assert_eq!(lan.run(3), [""; 0]);
+    assert!(is_untested(&lan));
 
     lan.neighbours.push(ROUTER_V6.into());
-    assert_eq!(lan.run(25), [""; 0]);
-    assert!(lan.contacts.contains(&[USER, ROUTER_V6].map(IpAddr::V6)), "{:?}", lan.contacts);
+    lan.member.set_machine_routes(Arc::new(machine_with_router(ROUTER_V6)));
+    lan.run(2);
+    assert!(!is_untested(&lan));
 
-    lan.filtering = vec![ROUTER_V6.into()];
-    assert_eq!(lan.run(25), [format!("path_failed {USER}")]);
+    let host = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x80));
+    let mut lan = Lan::new(|it| {
+        carry_ipv6(it);
+        it.addresses.probes.hosts = vec![host];
+    });
+    lan.silent = vec![host];
+    lan.run(10);
+    assert!(!is_untested(&lan) && lan.is_unverified());
 }
 
 #[test]
