@@ -16,7 +16,7 @@ use holdfast_ipsec::{AccessRule, DropReason, ServiceId};
 use holdfast_packet::ipv4::PROTOCOL_ICMP;
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]

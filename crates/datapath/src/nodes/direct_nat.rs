@@ -143,7 +143,7 @@ impl<P: Port> Nodes<P> {
                     return Some(frame);
                 }
                 context.counters.add(Metric::DirectResets, u64::from(refusal.reset.is_some()));
-                self.refuse(context, &frame, &refusal);
+                self.refuse_direct(context, &frame, &refusal);
             }
         }
         None
@@ -210,7 +210,7 @@ impl<P: Port> Nodes<P> {
         };
         let mapping = match nat.on_reply(frame.packet(), context.now) {
             Ok(mapping) => mapping,
-            Err(refusal) => return self.refuse(context, &frame, &refusal),
+            Err(refusal) => return self.refuse_direct(context, &frame, &refusal),
         };
         // The client may have lost its admission, or its address may be a peer's by now.
         if let Err(reason) = self.admit_flow(context, mapping.flow()) {
@@ -232,7 +232,12 @@ impl<P: Port> Nodes<P> {
     }
 
     #[cold]
-    fn refuse(&mut self, context: &Context<'_>, frame: &DirectFrame<P::Buf>, why: &DirectRefusal) {
+    fn refuse_direct(
+        &mut self,
+        context: &Context<'_>,
+        frame: &DirectFrame<P::Buf>,
+        why: &DirectRefusal,
+    ) {
         if let Some(reset) = &why.reset {
             self.send_segment(context, (frame.side, frame.sender()), reset);
         }

@@ -132,7 +132,7 @@ fn spare_addresses_and_the_nat_address_float_on_their_networks_but_routed_ones_d
     let mut floating = BTreeSet::from(inside);
     floating.extend([outside, COMMON.into(), INSIDE.into(), INSIDE_V6.into()]);
     let floating: Vec<_> = floating.iter().map(ToString::to_string).collect();
-    assert_eq!(lan.member.status(lan.now).floating_addresses, floating);
+    assert_eq!(lan.member.status(lan.now).facts.floating_addresses, floating);
 
     assert_eq!(announced(&lan, Side::Outside), [COMMON.into(), outside].into());
     let on_inside = announced(&lan, Side::Inside);
@@ -154,7 +154,7 @@ fn hook_moves_a_routed_address_too() {
         it.addresses.moved_by = crate::MovedBy::Hook;
     });
 
-    let floating = lan.member.status(lan.now).floating_addresses;
+    let floating = lan.member.status(lan.now).facts.floating_addresses;
     assert!(floating.contains(&routed.to_string()) && floating.contains(&NAT.to_string()));
 }
 
