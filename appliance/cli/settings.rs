@@ -12,9 +12,9 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, CheckSettings, CheckedSettings, Done, FailureCode, FindSettings, FindingCode,
-    MovingPeers, OptionChange, RequestKind, ResponseKind, SettingChangeKind, Settings,
-    SettingsPlan, SettingsRequest, Severity, TunnelEffects,
+    ChangeSettings, CheckSettings, CheckedSettings, Done, Failure, FailureCode, FindSettings,
+    FindingCode, MovingPeers, OptionChange, RequestKind, ResponseKind, SettingChangeKind, Settings,
+    SettingsPlan, SettingsRequest, Severity, TunnelEffects, quoted,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_cluster::limits::SETTINGS_NOTE_BYTES_MAX;
@@ -323,8 +323,14 @@ pub(super) fn change(
 
 /// Describes a plan that was not carried out. The exit code is the one that the change would have.
 pub(super) fn report_dry_run(plan: &SettingsPlan, options: &ConsentOptions) -> Outcome {
-    let refusal = options.to_api().refusal(plan).map(Box::new);
+    let full_disk = plan.findings.iter().find(|it| it.code == FindingCode::DiskFull.name());
+    let refusal = full_disk.map(|it| Failure::of(FailureCode::DiskFull, &it.what, &it.remedy));
+    let refusal = refusal.or_else(|| options.to_api().refusal(plan)).map(Box::new);
     let (exit, outcome) = match refusal {
+        Some(_) if full_disk.is_some() => (
+            Exit::Degraded,
+            "Dry run: the change would be refused for lack of disk space.".to_owned(),
+        ),
         Some(_) => {
             let codes = escape(&plan.hazard_codes());
             (
@@ -452,7 +458,11 @@ pub(super) fn format_values(values: &[OptionChange], setting: &str) -> String {
 fn format_options(effects: &TunnelEffects) -> String {
     // The bare name would read as the new state, even when the connection is being enabled.
     let at_once = Vec::from_iter(effects.at_once.iter().map(|name| {
-        if DISABLED.is_named(name) { format!("the option {name:?} changes") } else { name.clone() }
+        if DISABLED.is_named(name) {
+            format!("the option {} changes", quoted(&name))
+        } else {
+            name.clone()
+        }
     }));
 
     let times = [

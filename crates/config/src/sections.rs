@@ -3,6 +3,7 @@
 mod addresses;
 mod connections;
 mod members;
+mod named_files;
 mod targets;
 
 pub use connections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
@@ -19,6 +20,7 @@ use super::{
 use super::{access_rules, check, lints, nat, routing, services, shards, users};
 use addresses::addresses;
 use connections::{KnownServices, connection};
+use holdfast_api::quoted;
 use holdfast_datapath::{Affinity, DontFragment, FlowLabel, TunnelRules};
 use holdfast_ike::Identity;
 use holdfast_member::Takeback;
@@ -161,11 +163,15 @@ pub(super) fn parse_with(
     config.map(|config| Config { warnings, ..config }).ok_or_else(Vec::new)
 }
 
-/// Checks only the number of entries in each list of a configuration file.
-pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
+/// Checks only the number of entries in each list of a configuration that is to be replicated, and
+/// the size of the files that they name.
+pub(super) fn check_limits(text: &str, directory: &Path) -> Result<(), Vec<Problem>> {
     let problems = Problems::of(text);
     if let Some(table) = super::text::tables(text, &problems) {
         count_entries(table.get_ref(), &problems);
+        if !problems.is_over_limit() {
+            named_files::check_total(table.get_ref(), directory, &problems);
+        }
     }
     if problems.is_over_limit() { problems.into_sorted().map(drop) } else { Ok(()) }
 }
@@ -328,7 +334,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let mut targets = targets?;
     services::leave_default(&mut targets, &sets_default, named);
     for target in &mut targets {
-        target.behind = addresses.inside_gateway.filter(|_| !addresses.is_inside(target.address));
+        target.behind = addresses.router_to(target.address);
     }
     // By default, the gateway's identities are the addresses that peers connect to.
     let others = addresses.common_addresses().skip(1).filter(|_| local_ids.is_empty());
@@ -477,7 +483,8 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     let level = s.get(options::log::LEVEL, |value| {
         let filter = text(value)?;
         let understood = tracing_subscriber::EnvFilter::try_new(&filter);
-        understood.map_err(|_| format!("{filter:?} is not a log level such as \"info\""))?;
+        understood
+            .map_err(|_| format!("{} is not a log level such as \"info\"", quoted(&filter)))?;
         Ok(filter)
     });
     let format = s.keyword(options::log::FORMAT, FORMATS).value;

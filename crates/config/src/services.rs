@@ -1,6 +1,7 @@
 //! Parses the `[[service]]` entries, which balance some addresses and ports over their own targets.
 
 mod conflicts;
+mod direct;
 
 pub(super) use conflicts::check;
 
@@ -8,6 +9,7 @@ use super::protocols::{WITH_PORTS, port_range, protocol};
 use super::read::{At, Section, flag, integer, list, parsed, text, word};
 use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets};
 use super::{Addresses, health_checks, target_id};
+use holdfast_api::quoted;
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
 use holdfast_member::limits::{BACKENDS_MAX, SERVICES_MAX};
@@ -25,7 +27,7 @@ use toml::de::DeValue;
 pub const DEFAULT_SERVICE: &str = "default";
 /// The maximum length of a service's name, which is a label of its metrics.
 const NAME_BYTES_MAX: usize = 63;
-/// The maximum number of addresses, of protocols and of port ranges in one service.
+/// The maximum number of addresses, of protocols, of port ranges and of prefixes in one service.
 const LIST_MAX: usize = 64;
 /// The maximum number of different addresses in all named services. Each target must have them all.
 const ADDRESSES_MAX: usize = 1_024;
@@ -127,6 +129,7 @@ fn service(
             .map(|at| at.value),
     };
     let affinity = s.or(options::service::AFFINITY, defaults.affinity, word(AFFINITIES)).value;
+    let direct = direct::read(&s);
     // A default in place of an invalid list would cause errors about overlaps that do not exist.
     let is_invalid = s.has(options::service::ADDRESSES) && addresses.is_none()
         || s.has(options::service::PROTOCOLS) && protocols.is_none()
@@ -136,7 +139,7 @@ fn service(
     let name = name.filter(|_| !is_invalid)?.value;
     let id = service_id(&name);
     let problem = |offset, what: &str, remedy: &str| {
-        problems.add(offset, format!("service {name:?} {what}"), remedy);
+        problems.add(offset, format!("service {} {what}", quoted(&name)), remedy);
     };
 
     let mut addresses = match addresses {
@@ -186,7 +189,8 @@ fn service(
     for Listed { name, weight, is_backup } in &listed {
         match targets.get(name.as_str()) {
             None => {
-                let what = format!("lists {name:?}, but there is no [[target]] with that name");
+                let what =
+                    format!("lists {}, but there is no [[target]] with that name", quoted(&name));
                 problem(
                     offset,
                     &what,
@@ -194,7 +198,11 @@ fn service(
                 );
             }
             Some(_) if !seen.insert(name) => {
-                problem(offset, &format!("lists target {name:?} twice"), "remove one entry");
+                problem(
+                    offset,
+                    &format!("lists target {} twice", quoted(&name)),
+                    "remove one entry",
+                );
             }
             Some(target) => backends.push(Backend {
                 id: Backend::id_of(id, target.id),
@@ -216,6 +224,7 @@ fn service(
         check,
         affinity,
         policy,
+        direct,
     })
 }
 
@@ -228,12 +237,16 @@ pub(super) fn is_name(text: &str) -> bool {
 fn name(value: &DeValue<'_>) -> Result<String, String> {
     let name = text(value)?;
     if name == DEFAULT_SERVICE {
-        return Err(format!("{name:?} is reserved for the default service; choose another name"));
+        return Err(format!(
+            "{} is reserved for the default service; choose another name",
+            quoted(&name)
+        ));
     }
     if !is_name(&name) || name.len() > NAME_BYTES_MAX {
         return Err(format!(
-            "{name:?} is not a service name; use at most {NAME_BYTES_MAX} letters, digits, \
-             hyphens, underscores and dots, with at least one letter"
+            "{} is not a service name; use at most {NAME_BYTES_MAX} letters, digits, \
+             hyphens, underscores and dots, with at least one letter",
+            quoted(&name)
         ));
     }
     Ok(name)
@@ -277,7 +290,7 @@ fn listed_target(value: &DeValue<'_>) -> Result<Listed, String> {
             "name" => name = Some(text(value).map_err(wrong)?),
             "weight" => weight = Some(integer(options::target::WEIGHT)(value).map_err(wrong)?),
             "backup" => is_backup = flag(value).map_err(wrong)?,
-            _ => return Err(format!("unknown option {key:?}; {FORM}")),
+            _ => return Err(format!("unknown option {}; {FORM}", quoted(&key))),
         }
     }
     Ok(Listed { name: name.ok_or(FORM)?, weight, is_backup })

@@ -2,6 +2,7 @@
 //! cluster are in `crates/sim/tests/cluster`.
 
 mod digests;
+mod direct;
 mod held_back;
 mod listing;
 mod loading;
@@ -54,7 +55,7 @@ fn member_with<const N: usize>(children: [ChildSaParameters; N]) -> Member {
     Member::new(config(), disk, [3; 32], Nanos::from_secs(1)).unwrap()
 }
 
-fn config() -> MemberConfig {
+pub(crate) fn config() -> MemberConfig {
     MemberConfig {
         succession: SuccessionPolicy::default(),
         id: MemberId(1),
@@ -81,6 +82,7 @@ fn config() -> MemberConfig {
                 more_services: std::sync::Arc::default(),
                 inside_hosts: None,
                 inside_gateway: None,
+                inside_gateway_v6: None,
                 v6: None,
                 outside_v6: None,
                 further_commons: std::sync::Arc::default(),

@@ -4,6 +4,7 @@ mod esp;
 mod fanout;
 mod host;
 mod ike_ports;
+mod ipv6_routes;
 mod linux_6_1;
 mod machine;
 mod networks;
@@ -233,6 +234,24 @@ fn filter_takes_only_the_claimed_traffic_and_never_an_address_of_the_kernel() {
     // The kernel keeps port 500, and the path tests get a copy of their DNS replies.
     assert_eq!(receivers, ["both", "kernel", "holdfast"]);
     assert_eq!([22, 4_500].map(|port| site.receiver_of(&datagram(OWN, port))), ["kernel"; 2]);
+}
+
+#[test]
+fn service_address_of_direct_clients_is_taken_without_its_neighbours_or_the_machines_ports() {
+    let mut site = Site::new();
+    let [spare, routed, other] =
+        [[192, 0, 2, 101], [203, 0, 113, 7], [192, 0, 2, 102]].map(Ipv4Addr::from);
+    let [spare_v6, client_v6, own_v6] = ["2001:db8::101", "2001:db8::20", "2001:db8::10"]
+        .map(|it| it.parse::<std::net::Ipv6Addr>().unwrap());
+    let claimed = [IpAddr::V4(spare), routed.into(), OWN.into(), spare_v6.into()];
+    site.keeper.apply(&Claims { networks: claimed.map(Network::from).into(), ..claims() }).unwrap();
+
+    let receivers = [spare, routed, other, OWN].map(|to| site.receiver_of(&syn(NEIGHBOUR, to, 80)));
+    assert_eq!(receivers, ["holdfast", "holdfast", "kernel", "kernel"]);
+
+    // The workers drop other protocols, which the kernel might otherwise route.
+    let v6 = |to| frame::udp_packet_v6(client_v6, 9, to, 80, b"data");
+    assert_eq!([spare_v6, own_v6].map(|to| site.receiver_of(&v6(to))), ["holdfast", "kernel"]);
 }
 
 #[test]

@@ -377,8 +377,11 @@ problems! {
     PathUnverified = path_unverified(hosts):
         "the peers' path is unverified: every test is ignored or refused by {hosts}",
         "check that host and its firewall; to stop the tests, set `addresses.path_tests = false`";
+    Ipv6PathUntested = ipv6_path_untested(router) about router:
+        "the gateway has no IPv6 router, so peers' IPv6 goes to the IPv4 router {router}, and no test shows that it passes",
+        "give the shared interface an IPv6 default route, set `addresses.inside_gateway_ipv6`, or add an IPv6 host to `addresses.path_test_hosts`";
     RouterUnresolved = router_unresolved(address) about address:
-        "the router {address} does not answer ARP, so peers reach nothing behind it",
+        "the router {address} does not answer ARP or neighbour discovery, so peers reach nothing behind it",
         "check the router, its address and its link";
     RouterMissing = router_missing(destination) about destination:
         "the gateway has no router, so peers do not reach {destination}",
@@ -458,6 +461,20 @@ problems! {
     TargetPathFailed = target_path_failed(target, service, destination, cause, fix) about target:
         "target {target} of service {service} answers neither peers nor probes at {destination}; probably {cause}",
         "{fix}";
+    DirectPathFailed = direct_path_failed(target, service, source, fix) about target:
+        "target {target} answers no TCP handshake of service {service} from {source}, on the path of direct clients",
+        "{fix}";
+    /// The probe's source is not a client's, or its port lies in a range. This is a notice.
+    DirectPathUnverified = direct_path_unverified(target, service, source, fix) about target:
+        "the path of direct clients to target {target} of service {service} is unverified, because the target accepts no probe from {source}",
+        "if the clients are served, no action is needed; otherwise {fix}";
+    /// This is a notice, because strangers can cause it.
+    DirectPortsScarce = direct_ports_scarce(address, used, ports, handshakes) about address:
+        "new direct connections may be dropped, because {used} of the {ports} ports of {address} are taken, {handshakes} of them by unfinished handshakes",
+        "give each busy service its own NAT address, or use direct return; many unfinished handshakes mean a SYN flood or a server that does not answer";
+    DirectAddressAnswered = direct_address_answered(target, address) about target:
+        "target {target} answers ARP or neighbor discovery for the service address {address}, and takes direct clients from the gateway",
+        "on the target, keep the address on lo only, and set net.ipv4.conf.all.arp_ignore=1 and arp_announce=2";
     TargetMtuTooSmall = target_mtu_too_small(target, mtu, needed) about target:
         "the path to target {target} carries packets of {mtu} bytes, but not of {needed}",
         "raise the MTU of the target, and of the routers on the way to it";

@@ -31,7 +31,8 @@ impl Traffic {
     /// Returns the addresses on the network `side` that move with the owner.
     pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let is_repeated = move |it: &IpAddr| side == Side::Inside && *it == self.addresses.common;
-        self.addresses.floating(side).filter(move |it| !self.own.has(side, *it) && !is_repeated(it))
+        let all = self.addresses.floating(side).chain(self.floating_for_direct_clients(side));
+        all.filter(move |it| !self.own.has(side, *it) && !is_repeated(it))
     }
 
     /// Returns this member's own address if peers can connect to it besides the common address.
@@ -166,7 +167,7 @@ impl Member {
     /// Applies the parts of a new `[addresses]` section that need no restart.
     pub(crate) fn use_addresses(&mut self, now: Nanos, new: Addresses) {
         let Some(traffic) = &mut self.cx.config.traffic else { return };
-        traffic.update_routers_of_targets();
+        traffic.update_routers_of_targets(&self.tables.machine_routes);
         let used = &mut traffic.addresses;
         let (common, moved_by) = (new.common, new.moved_by);
         let is_renumbered = used.is_one_network()

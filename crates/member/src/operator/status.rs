@@ -285,11 +285,13 @@ impl Member {
             .chain(self.drained_target_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
+            .chain(self.tables.nat.direct_notices())
             .chain(self.networks.host_reports().flat_map(|it| it.notices.clone()))
             .chain(self.marks.notices(&self.cx, now))
             .chain(self.steering.notice(now))
             .chain(self.networks.tied_notice(&self.cx))
             .chain(self.networks.unverified_notice())
+            .chain(self.networks.untested_ipv6_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())
             .chain(self.succession.bond_notices(&self.cx, now))
             .collect()
@@ -341,7 +343,7 @@ impl Member {
     pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         self.succession.hook_problem(&self.cx, add);
         self.succession.balancer_problem(&self.cx).into_iter().for_each(&mut *add);
-        self.networks.measured_problems(&self.cx, add);
+        self.networks.measured_problems(add);
         self.target_problems(now, add);
         self.radius_problems(now, add);
         self.nat.problems(now, add);

@@ -50,6 +50,37 @@ fn inputs_of_ten_times_their_limit_are_refused_within_2_s_and_1_gib() {
 }
 
 #[test]
+fn ten_times_as_many_entries_or_named_bytes_as_allowed_are_refused_within_2_s_and_1_gib() {
+    let router = router("many");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(&format!("{INIT}; truncate -s 4M certificates"));
+    let refuse = |command: &str, text: String, limit: &str| {
+        std::fs::write(machine.dir.path().join("many"), text).unwrap();
+        machine.expect(&format!("{ULIMIT}; holdfast {command} many"), 1, &[limit]);
+    };
+
+    for (list, most) in [
+        ("radius", 2),
+        ("credential", 16),
+        ("ca", 64),
+        ("pool", 256),
+        ("target", 512),
+        ("service", 1_024),
+        ("connection", 16_384),
+    ] {
+        refuse("config apply", format!("[[{list}]]\n").repeat(10 * most), &format!("most {most} "));
+    }
+    refuse("config apply", "[[user]]\n".repeat(655_360), "400000 tables");
+
+    let ca = |n| format!("[[ca]]\nname = 'ca{n}'\ncertificate_file = 'certificates'\n");
+    refuse("config apply", (0..40).map(ca).collect(), "limit of 16 MiB");
+
+    refuse("user import", format!("name\nann{}\n", ",x".repeat(2_560)), "256 columns");
+    // A pattern without a match does not count towards the limit of files, as a missing file does.
+    refuse("config import", "include none*\n".repeat(81_920), "8192 include statements");
+}
+
+#[test]
 fn stated_maximum_lengths_work_and_one_more_byte_is_refused() {
     let router = router("long");
     let machine = Machine::new(&router, 1, "eth0", 24);
@@ -89,5 +120,21 @@ fn commands_give_the_same_cause_for_a_certificate_that_is_not_used() {
         &format!("{REPLACE} --certificate-file chain.pem --key-file {KEY}"),
     ] {
         machine.expect(line, 1, &[&cause]);
+    }
+}
+
+#[test]
+fn doctor_and_config_check_report_a_ca_that_was_appended_to_the_clusters_without_a_line_break() {
+    let router = router("joined");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(INIT);
+    machine.run(&format!(
+        r#"printf %s "$(cat /etc/holdfast/ca.pem)" | cat - {CERTIFICATE} >joined.pem
+           cp joined.pem /etc/holdfast/ca.pem"#
+    ));
+
+    let cause = holdfast_pki::PkiError::LineBreakMissing.to_string();
+    for line in ["holdfast config check /etc/holdfast/holdfast.toml", "holdfast doctor"] {
+        machine.expect(&format!("! {line} --json"), 0, &["ca.pem: line ", &cause]);
     }
 }

@@ -62,8 +62,10 @@ fn printed_commands_work_in_a_shell_for_entries_with_awkward_names() {
             r#"holdfast target add --delivery nat --accept control_character -- "$NAME" 10.0.1.{n}
                holdfast service add web --address 10.200.0.1 --server other=10.0.1.{n} --leave-default"#
         ));
-        let target = after(&refusal, "list that target with --target ");
-        assert_eq!(machine.paste(&format!("printf '<%s>' {target}")), format!("<{name}>"));
+        let option = after(&refusal, "list that target with ");
+        let separator = if name.starts_with('-') { "=" } else { "><" };
+        let words = machine.paste(&format!("printf '<%s>' {option}"));
+        assert_eq!(words, format!("<--target{separator}{name}>"));
 
         // The name of a group cannot have a line break.
         if !name.contains('\n') {
@@ -107,6 +109,28 @@ fn lost_secret_is_not_stored_and_a_cut_configuration_is_refused() {
         for command in ["check cut", "apply cut", "apply - <cut"] {
             machine.expect(&format!("holdfast config {command}"), 1, &["lost its end"]);
         }
+    }
+
+    let json = machine.run("holdfast cluster invite --witness --json 2>/dev/null");
+    assert!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["token"].is_string());
+}
+
+/// The test of the help's examples cannot run these commands as the help shows them.
+#[test]
+fn commands_without_a_runnable_example_fail_with_standard_output_on_a_full_disk() {
+    let router = router("rest");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(&format!("{INIT}; holdfast user add ann --generate-password"));
+
+    for line in [
+        "holdfast capture --seconds 1 --write -",
+        "holdfast capture --seconds 1 --write capture.pcapng",
+        "holdfast config revert 2 --dry-run",
+        "holdfastd --version",
+        "holdfast-target --help",
+        "holdfast-witness --version",
+    ] {
+        machine.expect(&format!("{line} >/dev/full"), 1, &["cannot write to standard output"]);
     }
 }
 
