@@ -58,6 +58,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 
 | Label | Values |
 |---|---|
+| `address` | A `direct_nat` address. |
 | `ca` | The name of a `[[ca]]` in the configuration. |
 | `code` | The [code of a problem or failure](codes.md), or `unknown` if it is from another release. |
 | `connection` | The name of an IKE connection in the configuration. |
