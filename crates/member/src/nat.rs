@@ -107,7 +107,7 @@ impl Nat {
         self.serving.iter_mut().for_each(|it| it.sender.on_ack(cx, from, ack));
     }
 
-    /// Sends the last mappings of a worker that has stopped for a switchover. They precede the final
+    /// Sends the last mappings once all workers have stopped for a switchover. They precede the final
     /// sequence numbers on the same connection, so the successor has them when it takes over.
     pub(crate) fn flush(&mut self, cx: &mut Context, keeper: &NatKeeper, now: Nanos) {
         if let Some(serving) = self.serving.as_mut().filter(|_| keeper.has_blocks()) {

@@ -114,7 +114,9 @@ impl Member {
                 operations.on_counted(cx, worker, request_id, &counts)
             }
             WorkerEvent::Stopped(number) => {
-                self.nat.flush(cx, &tables.nat, now);
+                if succession.is_last_to_stop(worker, number) {
+                    self.nat.flush(cx, &tables.nat, now);
+                }
                 let step = succession.on_stopped(cx, now, worker, number);
                 self.abort_handover_on(now, step);
             }

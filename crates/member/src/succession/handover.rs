@@ -243,6 +243,13 @@ impl Succession {
         }
     }
 
+    /// Returns whether the switchover `number` waits only for `worker` to stop.
+    pub(crate) fn is_last_to_stop(&self, worker: u32, number: u64) -> bool {
+        let handover = self.handover.as_ref().filter(|handover| handover.number == number);
+        matches!(handover, Some(Handover { phase: Phase::Suspending { missing }, .. })
+            if missing.iter().eq([&worker]))
+    }
+
     /// Notes that a worker has stopped, and moves the leadership after the last one.
     pub(crate) fn on_stopped(
         &mut self,
