@@ -237,7 +237,7 @@ fn name(cell: &str) -> Result<String, String> {
         _ if name.contains([',', ';', '|']) => {
             "contains a separator; use the header's separator in every row"
         }
-        _ if name.contains(|it: char| it.is_control() || is_invisible(it)) => {
+        _ if holdfast_api::escape(name) != name => {
             "contains a line break or an invisible character; type it again"
         }
         _ if name.starts_with(['#', '`']) => {

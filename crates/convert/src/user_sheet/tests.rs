@@ -112,6 +112,13 @@ fn user_sheet_in_a_code_page_is_refused_until_the_encoding_is_named() {
 }
 
 #[test]
+fn user_sheet_accepts_a_joiner_only_in_a_script_that_needs_it() {
+    let persian = "علی\u{200c}رضا";
+    assert_eq!(users(format!("name\n{persian}\n").as_bytes())[0].name, persian);
+    assert_eq!(only_fault("name\nad\u{200c}min\n".as_bytes()).line, 2);
+}
+
+#[test]
 fn user_sheet_prefers_the_login_to_other_names_and_skips_ignored_columns() {
     let text = b"Name;E-mail;Login;Cost center\nDoe, Ann;ann@example.org;ann;7";
     let ignored = ["cost center".to_owned()];
