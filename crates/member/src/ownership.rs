@@ -232,7 +232,7 @@ impl Member {
         resumption.deleted.iter().for_each(|sa| self.marks.forget(*sa));
         self.tables.reload_rest(self.cx.replica.state());
         self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
-        let (weights, inherited) = self.targets.inherit_connections(&mut self.cx, now);
+        let (weights, inherited) = self.targets.inherit_connections(&mut self.cx, now, previous);
         self.tables.begin_ownership(
             now,
             &self.cx.config,

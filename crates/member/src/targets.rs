@@ -14,7 +14,7 @@ use crate::replacement::{NewConfig, Subscriber};
 use crate::targets::announcements::{Announcements, Eligibility, MarkSecret, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
-use holdfast_cluster::{Epoch, TargetId};
+use holdfast_cluster::{Epoch, Owner, TargetId};
 use holdfast_datapath::Placement;
 use holdfast_packet::Nanos;
 use std::sync::Arc;
@@ -57,8 +57,9 @@ impl Targets {
         &mut self,
         cx: &mut Context,
         now: Nanos,
+        previous: Option<Owner>,
     ) -> (&[(u64, u32)], Arc<Placement>) {
-        self.placements.inherit(cx, now)
+        self.placements.inherit(cx, now, previous)
     }
 
     /// Starts announcing this member as the owner to all targets.

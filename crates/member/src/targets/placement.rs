@@ -40,7 +40,7 @@ use crate::networks::tables::TablesKeeper;
 use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
-use holdfast_cluster::{Epoch, MemberId, TargetId};
+use holdfast_cluster::{Epoch, MemberId, Owner, TargetId};
 use holdfast_datapath::{FlowInfo, OTHER_IDLE_S, Placement, Services, TCP_IDLE_S};
 use holdfast_ike::Ike;
 use holdfast_maglev::Table;
@@ -209,9 +209,11 @@ impl Placements {
         &mut self,
         cx: &mut Context,
         now: Nanos,
+        previous: Option<Owner>,
     ) -> (&[(u64, u32)], Arc<Placement>) {
         (self.scan, self.fetch) = (None, None);
-        self.first_scan = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
+        // The first owner has no flows to wait for, and its standbys have no list until it scans.
+        self.first_scan = now.plus_ms(previous.map_or(0, |_| limits::FIRST_FLOW_SCAN_MS));
         self.next_scan = self.first_scan;
         self.is_urgent = true;
         self.probes = Probes::default();

@@ -70,6 +70,10 @@ impl Connection {
 
 /// Returns a cluster with a silent peer, and with a service on t1 whose backup is t2.
 fn serving(setup: Setup, options: &str) -> World {
+    serving_for(setup, options, FIRST_FLOW_SCAN_MS)
+}
+
+fn serving_for(setup: Setup, options: &str, ms: u64) -> World {
     let mut world = world(Setup { shared_settings: true, phones: true, ..setup });
     set(&mut world, "service.db", &format!("80 t1 t2? tcp {SERVICE} {options}"));
     set_check(&mut world, "db", 1, true);
@@ -80,7 +84,7 @@ fn serving(setup: Setup, options: &str) -> World {
     peer.set_traffic(now, None);
     peer.record_packets();
     peer.connect(now);
-    world.run_for_ms(FIRST_FLOW_SCAN_MS);
+    world.run_for_ms(ms);
     world
 }
 
@@ -177,6 +181,20 @@ fn switchover_does_not_vouch_for_flows_that_an_owner_may_have_missed() {
         changes.iter().for_each(|change| change(&mut world));
         assert_eq!(drain(&mut world), None);
     }
+}
+
+#[test]
+fn idle_connection_of_a_new_cluster_keeps_its_target_through_a_failover_and_a_drain() {
+    let mut world = serving_for(Setup::default(), "", FIRST_FLOW_SCAN_MS / 10);
+    let idle = Connection::open(&mut world, 1);
+    crash(&mut world);
+    drain(&mut world);
+
+    idle.send(&mut world, ACK);
+    world.run_for_ms(FIRST_FLOW_SCAN_MS);
+    let owner = owner(&world);
+    let targets = status(&mut world, owner).targets;
+    assert_eq!([0, 1].map(|it| targets[it].open_flows.count), [1, 0]);
 }
 
 #[test]

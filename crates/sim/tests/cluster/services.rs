@@ -27,7 +27,7 @@ pub(super) fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
     let mut world = connect(world);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(10_000));
-    // The standbys get their first list of flows only after this time.
+    // The owner scans the flows and replicates its list within this time.
     world.run_for_ms(holdfast_member::limits::FIRST_FLOW_SCAN_MS);
     world
 }
