@@ -358,17 +358,21 @@ fn exempt_site_that_refuses_rekeys_is_not_left_cut_off_after_a_crash() {
 }
 
 /// Kills the owner of `tunnels` peers that are 20 ms away and send 5 packets a second. Asserts that
-/// their outage at the 99th percentile, less the packet interval, is at most `times` that of a busy
-/// tunnel in an otherwise empty cluster.
+/// their outage at the 99th percentile, less the packet interval, is at most `times` the longest
+/// outage of a busy tunnel in an otherwise empty cluster.
 fn assert_fast_wave(tunnels: u32, times: u64) {
     const INTERVAL_MS: u64 = 200;
     // A rekey causes about ten events of a worker, so it costs the controller about 0.1 ms.
     let setup = Setup { event_ns: 10_000, grant_ns: 1_000, load_us: 2, sync_us: 1_000, ..exempt() };
-    let mut single = connected(setup.clone());
-    single.run_for_ms(300);
-    let first = owner(&single);
-    single.kill(first);
-    let single_ms = takeover_ms(&mut single, first);
+    // The outage depends on the moment of the kill between two heartbeats.
+    let kill_after = |ms| {
+        let mut single = connected(setup.clone());
+        single.run_for_ms(300 + ms);
+        let first = owner(&single);
+        single.kill(first);
+        takeover_ms(&mut single, first)
+    };
+    let single_ms = (0..setup.timing.tick_ms).map(kill_after).max().expect("a kill");
 
     let mut world = connected(Setup { swarm_peers: tunnels, ..setup });
     world.connect_swarm(20_000, INTERVAL_MS * 1_000).expect("all peers connect");
