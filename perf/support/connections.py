@@ -4,6 +4,7 @@ Every response must end with PAGE. Prints the number of connections that have su
 and the seconds that they took. Exits with 1 if none has succeeded.
 """
 
+import random
 import socket
 import sys
 import time
@@ -33,7 +34,9 @@ def main() -> int:
     def count_failures(first: int) -> int:
         failures = 0
         for number in range(first, total, THREADS):
-            time.sleep(max(0, start + number / rate - time.monotonic()))
+            # The kernel may sample CPU time at its ticks, which would always or never meet evenly spaced connections.
+            due = start + (number + random.random()) / rate
+            time.sleep(max(0, due - time.monotonic()))
             try:
                 fetch(address, page)
             except OSError as error:
