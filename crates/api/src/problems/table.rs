@@ -468,7 +468,7 @@ problems! {
     DirectPathUnverified = direct_path_unverified(target, service, source, fix) about target:
         "the path of direct clients to target {target} of service {service} is unverified, because the target accepts no probe from {source}",
         "if the clients are served, no action is needed; otherwise {fix}";
-    /// This is a notice, because strangers can cause it.
+    /// This is a notice, because unauthenticated clients can cause it.
     DirectPortsScarce = direct_ports_scarce(address, used, ports, handshakes) about address:
         "new direct connections may be dropped, because {used} of the {ports} ports of {address} are taken, {handshakes} of them by unfinished handshakes",
         "give each busy service its own NAT address, or use direct return; many unfinished handshakes mean a SYN flood or a server that does not answer";

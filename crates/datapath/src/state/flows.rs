@@ -443,7 +443,7 @@ impl<K: Key> FlowTable<K> {
                 idle: set.idle(way, now),
             });
             match self.shares.victim(&residents, peer, role) {
-                // A report that peers lack room must not depend on what strangers send.
+                // A report that peers lack room must not depend on direct clients.
                 Some((way, EvictionCost::Established))
                     if !peers.get(way).copied().is_some_and(is_direct) =>
                 {
