@@ -210,6 +210,8 @@ pub enum Mutation {
     DirectHandshakeUnchecked,
     /// A new owner keeps the direct clients' NAT mappings although their ports may have been reused.
     OutdatedDirectMappingsKept,
+    /// A new leader assumes that its predecessor's lease ended with this member's own promise.
+    VotersLeaseEndsIgnored,
 }
 
 impl Mutation {

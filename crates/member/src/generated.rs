@@ -565,7 +565,8 @@ pub struct NatMappings {
     /// Whether the standby has missed mappings, and so is not ready to take over.
     #[prost(bool, tag = "7")]
     pub is_behind: bool,
-    /// The standby's NatAck.clock before which it has all changes of direct clients' mappings.
+    /// The owner's monotonic time in nanoseconds before which the standby has all changes of direct
+    /// clients' mappings.
     #[prost(uint64, optional, tag = "8")]
     pub current_at: ::core::option::Option<u64>,
     /// The NatAck.copy to which current_at applies.
@@ -587,9 +588,9 @@ pub struct NatAck {
     /// The ID of the standby's copy of the mappings. A new ID makes the owner send all blocks.
     #[prost(fixed64, tag = "3")]
     pub copy: u64,
-    /// The standby's monotonic time in nanoseconds, if it has a NAT address for direct clients.
-    #[prost(uint64, optional, tag = "4")]
-    pub clock: ::core::option::Option<u64>,
+    /// Whether the standby has a NAT address for direct clients.
+    #[prost(bool, tag = "4")]
+    pub has_direct: bool,
 }
 /// A forwarded revocation or its refusal.
 #[derive(Eq)]

@@ -73,7 +73,7 @@ impl Nat {
         now: Nanos,
     ) {
         keeper.review_rest(cx.replica.state());
-        self.receiver.finish(cx, keeper, previous, now);
+        self.receiver.finish(cx, keeper, previous);
         keeper.record_activity(true);
         self.serving = Some(Serving {
             granting: Granting::new(now),
@@ -157,7 +157,7 @@ impl Member {
     pub(crate) fn advance_nat(&mut self, now: Nanos) {
         let Self { cx, ike, tables, nat, settings, succession, .. } = self;
         let keeper = &mut tables.nat;
-        let Some(serving) = &mut nat.serving else { return nat.receiver.apply(cx, keeper, now) };
+        let Some(serving) = &mut nat.serving else { return nat.receiver.apply(cx, keeper) };
         serving.sender.follow(cx, keeper);
         serving.granting.observe(cx.replica.state(), keeper, now);
         if serving.next_upkeep <= now {

@@ -10,6 +10,7 @@ use holdfast_cluster::{
     StateChange, level,
 };
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
+use holdfast_datapath::NatTable;
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
 };
@@ -53,6 +54,12 @@ pub const fn replica_mut(member: &mut Member) -> &mut Replica {
 #[must_use]
 pub const fn owner(member: &Member) -> Option<Owner> {
     member.cx.ownership.owner()
+}
+
+/// Returns the NAT mappings that the member shares with its workers.
+#[must_use]
+pub const fn nat_table(member: &Member) -> &NatTable {
+    member.tables.nat.table()
 }
 
 /// Returns the Unix time by the member's clock.

@@ -291,6 +291,7 @@ mod tests {
             promise_ns: 0,
             process: 0,
             forgotten_until: 0,
+            lease_ends: Vec::new(),
             origin: crate::origin::Origin::Unknown,
             member_info: None,
             message,

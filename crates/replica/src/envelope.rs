@@ -5,7 +5,7 @@
 //!    version  flags   reserved   from    term   sent_ns   echo_ns  promise_ns    raft message
 //! ```
 //!
-//! All numbers are little-endian. The Raft message has four extension fields, which raft-rs does
+//! All numbers are little-endian. The Raft message has five extension fields, which raft-rs does
 //! not know. `proto/replication.proto` describes them.
 //!
 //! The content of a snapshot comes last, so that it can be sent without being copied into the
@@ -13,7 +13,8 @@
 //! messages are still validated.
 
 use crate::MessageBytes;
-use crate::generated::MemberInfo;
+use crate::generated::{LeaseEnd, MemberInfo};
+use crate::lease_ends::TERMS_MAX;
 use crate::origin::Origin;
 use crate::output::Lane;
 use bytes::Bytes;
@@ -46,6 +47,9 @@ const FORGOTTEN_FIELD: u32 = 1_002;
 
 /// The protobuf extension field of a Raft message for the [`Origin`] of the sender's cluster.
 const ORIGIN_FIELD: u32 = 1_003;
+
+/// The protobuf extension field of a Raft vote response for each [`LeaseEnd`].
+const LEASE_END_FIELD: u32 = 1_004;
 
 /// The protobuf keys (field number and length-delimited wire type) of a Raft message's snapshot and
 /// of that snapshot's content.
@@ -175,6 +179,8 @@ pub(crate) struct Envelope {
     /// The last Raft term in which the sender does not vote, because it may have forgotten an
     /// earlier vote. It is 0 if there is no such term.
     pub(crate) forgotten_until: u64,
+    /// In a vote response, the ends of the sender's promises in recent terms.
+    pub(crate) lease_ends: Vec<LeaseEnd>,
     pub(crate) origin: Origin,
     /// The information that the Raft message's sender advertises about itself.
     pub(crate) member_info: Option<MemberInfo>,
@@ -201,6 +207,9 @@ impl Envelope {
         }
         if let Some(origin) = self.origin.to_wire() {
             self.message.unknown_fields.add_varint(ORIGIN_FIELD, origin);
+        }
+        for end in &self.lease_ends {
+            self.message.unknown_fields.add_length_delimited(LEASE_END_FIELD, end.encode_to_vec());
         }
         let mut snapshot = self.message.snapshot.take();
         let body_len = self.message.compute_size() as usize;
@@ -240,7 +249,10 @@ impl Envelope {
         let process = fields.get(PROCESS_FIELD).and_then(|values| values.fixed64.first());
         let forgotten = fields.get(FORGOTTEN_FIELD).and_then(|values| values.varint.first());
         let origin = fields.get(ORIGIN_FIELD).and_then(|values| values.varint.first());
+        let ends = fields.get(LEASE_END_FIELD).into_iter().flat_map(|it| &it.length_delimited);
+        let ends = ends.take(TERMS_MAX).filter_map(|end| LeaseEnd::decode(end.as_slice()).ok());
         Ok(Self {
+            lease_ends: ends.collect(),
             origin: Origin::from_wire(origin.copied()),
             process: process.copied().unwrap_or(0),
             forgotten_until: forgotten.copied().unwrap_or(0),
@@ -338,6 +350,7 @@ mod tests {
             }),
             process: 77,
             forgotten_until: 5,
+            lease_ends: vec![LeaseEnd { term: 2, end_ns: 40 }, LeaseEnd { term: 3, end_ns: 9 }],
             origin: Origin::Term(0),
             message,
         }
@@ -356,6 +369,7 @@ mod tests {
             let mut envelope = sample();
             (envelope.member_info, envelope.process, envelope.forgotten_until) = (None, 0, 0);
             envelope.origin = Origin::Unknown;
+            envelope.lease_ends.clear();
             envelope.message.set_msg_type(MessageType::MsgSnapshot);
             let content = Bytes::from(vec![7; length]);
             let snapshot = envelope.message.mut_snapshot();

@@ -77,6 +77,16 @@ pub struct Death {
     #[prost(fixed64, tag = "2")]
     pub process: u64,
 }
+/// The end of a member's last promise to the leader of a term.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeaseEnd {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The time on that leader's monotonic clock, in nanoseconds.
+    #[prost(uint64, tag = "2")]
+    pub end_ns: u64,
+}
 /// The fields that are appended to an `eraftpb.Message`, whose own tags are all lower. The same
 /// bytes can therefore be decoded as either message.
 #[derive(Eq)]
@@ -96,4 +106,7 @@ pub struct RaftExtensions {
     /// creation is recorded, a leader sends the highest number, and other members send nothing.
     #[prost(uint64, optional, tag = "1003")]
     pub creation_term: ::core::option::Option<u64>,
+    /// In a vote response, the promises of the sender's process in up to 8 recent terms.
+    #[prost(message, repeated, tag = "1004")]
+    pub lease_ends: ::prost::alloc::vec::Vec<LeaseEnd>,
 }

@@ -95,6 +95,7 @@ mod force;
 #[rustfmt::skip]
 mod generated;
 pub mod lease;
+mod lease_ends;
 mod log_keys;
 mod mark_holders;
 mod members;

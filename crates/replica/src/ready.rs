@@ -322,12 +322,14 @@ impl Replica {
                 | MessageType::MsgRequestPreVote
                 | MessageType::MsgRequestVote
         );
+        let is_vote = kind == MessageType::MsgRequestVoteResponse;
         let envelope = Envelope {
             from: self.config.id,
             term: message.term,
             sent: now,
             echo: self.promise.echo(to, message.term).filter(|_| answers),
-            registered: kind == MessageType::MsgRequestVoteResponse && self.has_intact_log(),
+            registered: is_vote && self.has_intact_log(),
+            lease_ends: if is_vote { self.lease_ends.report() } else { Vec::new() },
             promise_ns: self.config.timing.promise_ns(),
             process: self.config.process,
             origin: self.origin(),

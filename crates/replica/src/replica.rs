@@ -20,6 +20,7 @@ use crate::duplicates::DuplicateDetector;
 use crate::election_order::Candidacy;
 use crate::generated::MemberInfo;
 use crate::lease::{Lease, Promise};
+use crate::lease_ends::LeaseEnds;
 use crate::log_keys::KeyIssuer;
 use crate::mark_holders::MarkCopies;
 use crate::members::MembershipSteps;
@@ -66,6 +67,7 @@ pub struct Replica {
 
     pub(crate) promise: Promise,
     pub(crate) lease: Lease,
+    pub(crate) lease_ends: LeaseEnds,
     pub(crate) deaths: Deaths,
     pub(crate) evidence: LogEvidence,
     pub(crate) forgotten_terms: ForgottenTerms,
@@ -123,6 +125,7 @@ impl Replica {
         let mut replica = Self {
             promise: Promise::at_boot(quarantine_until),
             lease: Lease::default(),
+            lease_ends: LeaseEnds::default(),
             deaths: Deaths::default(),
             evidence: LogEvidence::default(),
             forgotten_terms: ForgottenTerms::default(),
@@ -350,6 +353,7 @@ impl Replica {
         if self.is_leader() && !self.cannot_own(self.config.id) {
             let (id, promise_ns) = (self.config.id, self.config.timing.promise_ns());
             self.lease.renew(self.node.raft.term, now, id, promise_ns, &self.configuration);
+            self.lease_ends.promise(self.node.raft.term, now.plus_ns(promise_ns));
         } else {
             self.lease.withdraw();
         }

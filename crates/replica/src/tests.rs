@@ -63,6 +63,7 @@ fn sent_by_two(sent: Nanos, message: Message) -> Vec<u8> {
         promise_ns,
         process: 0,
         forgotten_until: 0,
+        lease_ends: Vec::new(),
         origin: crate::origin::Origin::Unknown,
         member_info: None,
         message,

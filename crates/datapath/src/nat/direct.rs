@@ -25,13 +25,12 @@
 //!
 //! *It inherits the mapping.* The copy of a standby may name a client whose port the owner has since
 //! given to another. The owner therefore lets the port of every mapping that a standby may know rest
-//! for [`DIRECT_REST_S`]. A successor keeps its copy only if the copy was up to date more recently
-//! than that, and only if it came from the last owner: an owner in between may have lacked a mapping
-//! and reused its port at once. The `member` crate makes that decision.
+//! for [`DIRECT_REST_S`]. A successor keeps its copy only if the last owner's lease ended less than
+//! that time after the copy was up to date, and only if it came from that owner: an owner in between
+//! may have lacked a mapping and reused its port at once. The `member` crate makes that decision.
 //!
 //! This assumes that the inside network does not delay a segment of a lost connection until the
-//! server has closed that connection and the next client has completed its handshake, and that a
-//! standby's clock does not stand still from before a port's rest until its takeover.
+//! server has closed that connection and the next client has completed its handshake.
 
 mod packets;
 mod state;
@@ -211,6 +210,12 @@ impl DirectNat {
             used: used.load(Relaxed),
             handshakes: handshakes.load(Relaxed),
         }
+    }
+
+    /// Makes the search for free ports start over, as it does after the highest port.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn wrap_around(&self) {
+        self.allocation.next_port.store(FIRST_PORT, Relaxed);
     }
 
     /// Returns the server of a client's flow, if the flow has an open connection.

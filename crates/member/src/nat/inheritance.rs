@@ -3,22 +3,36 @@
 //! These ports pass from client to client, so an outdated mapping could send one client's data to
 //! another. A copy is safe only if no port in it has been reused:
 //!
-//! * An owner lets a port rest for [`DIRECT_REST_S`] after the end of its mapping, so it has reused
-//!   no port of a copy that was up to date more recently than that.
+//! * An owner lets a port rest for [`DIRECT_REST_S`] after the end of its mapping, and frees ports only
+//!   while it has the lease. So it has reused no port of a copy that was up to date less than that
+//!   time before the lease ended.
 //! * An owner may reuse a port at once if it never had the mapping, so the copy must come from the
 //!   last owner.
 //!
-//! The age of a copy is measured on the standby's own clock. Its acknowledgements carry that clock,
-//! and the owner returns the reading up to which the standby has acknowledged all changes. A delayed
-//! message can therefore only make a copy look older.
+//! Both times are readings of the last owner's clock, which also timed the rests. The owner's batches
+//! state up to when the standby has acknowledged all changes, and the members that elect the successor
+//! state when the lease ended ([`Replica::lease_end`](holdfast_replica::Replica::lease_end)). The
+//! successor's own clock plays no part, so its machine may have been paused or rolled back. A lost or
+//! delayed batch can only make the copy look older. If the voters cannot tell, the copy is discarded.
+//!
+//! Like invariant 1, this does not cover a paused *owner* that resumes and still trusts its lease.
 
 use crate::generated::NatMappings;
 use holdfast_cluster::{Mutation, mutated};
 use holdfast_datapath::{DIRECT_REST_S, DirectHandshake, NatTable};
 use holdfast_packet::Nanos;
 
-/// The age from which a copy is discarded. It leaves a fifth of the rest for the drift of the clocks.
+/// The age at the end of the lease from which a copy is discarded. It leaves a fifth of the rest for
+/// a heartbeat that reached a restarted voter late.
 const AGE_MAX_MS: u64 = DIRECT_REST_S as u64 * 800;
+
+/// The owner that this member follows.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastOwner {
+    pub(super) epoch: u64,
+    /// The time on its own clock after which it has had no lease, if that is known.
+    pub(super) lease_end: Option<Nanos>,
+}
 
 /// The source of a member's mappings.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,16 +41,19 @@ enum Source {
     Unknown,
     /// This process was the owner in this epoch, so its mappings do not age.
     Own { epoch: u64 },
-    /// The owner of this epoch has sent all changes that it made before the time `at`.
+    /// The owner of this epoch has sent all changes that it made before its clock read `at`.
     Owner { epoch: u64, at: Nanos },
 }
 
 impl Source {
-    fn is_safe(self, last_epoch: Option<u64>, now: Nanos) -> bool {
+    fn is_safe(self, last: LastOwner) -> bool {
         match self {
             Self::Unknown => false,
-            Self::Own { epoch } => last_epoch == Some(epoch),
-            Self::Owner { epoch, at } => last_epoch == Some(epoch) && now.ms_since(at) < AGE_MAX_MS,
+            Self::Own { epoch } => last.epoch == epoch,
+            Self::Owner { epoch, at } => {
+                last.epoch == epoch
+                    && last.lease_end.is_some_and(|end| end.ms_since(at) < AGE_MAX_MS)
+            }
         }
     }
 }
@@ -60,27 +77,26 @@ impl Inheritance {
         }
     }
 
-    /// Returns whether this member would keep its copy if it followed the owner of `epoch` now.
-    pub(super) fn is_safe(&self, epoch: u64, now: Nanos) -> bool {
-        self.source.is_safe(Some(epoch), now)
+    /// Returns whether this member would keep its copy if it followed `last`.
+    pub(super) fn is_safe(&self, last: LastOwner) -> bool {
+        self.source.is_safe(last)
     }
 
-    /// Leaves only safe mappings in the table of the owner of `epoch`, which follows `last_epoch`.
+    /// Leaves only safe mappings in the table of the owner of `epoch`, which follows `last`.
     /// Returns the number of open connections that it has discarded.
     pub(super) fn take_over(
         &mut self,
         table: &NatTable,
-        last_epoch: Option<u64>,
+        last: Option<LastOwner>,
         epoch: u64,
-        now: Nanos,
     ) -> usize {
+        let is_safe = |source: Source| last.is_some_and(|last| source.is_safe(last));
         let source = std::mem::replace(&mut self.source, Source::Own { epoch });
-        let is_kept =
-            source.is_safe(last_epoch, now) || mutated(Mutation::OutdatedDirectMappingsKept);
+        let is_kept = is_safe(source) || mutated(Mutation::OutdatedDirectMappingsKept);
         let discarded = if is_kept { 0 } else { table.discard_direct() };
 
         let (source, bytes) = std::mem::take(&mut self.handshakes);
-        if source.is_safe(last_epoch, now) {
+        if is_safe(source) {
             let all = bytes.chunks(DirectHandshake::LEN).filter_map(DirectHandshake::from_bytes);
             all.for_each(|handshake| table.adopt_handshake(&handshake));
         }
@@ -101,17 +117,20 @@ mod tests {
             current_copy: 1,
             ..NatMappings::default()
         };
+        let last = |epoch, age_ms| LastOwner { epoch, lease_end: Some(at.plus_ms(age_ms)) };
         let mut inheritance = Inheritance::default();
         inheritance.note(&mut batch(), 2);
-        assert!(!inheritance.source.is_safe(Some(7), at), "the time is that of another process");
+        assert!(!inheritance.is_safe(last(7, 0)), "the time is that of another copy");
 
         inheritance.note(&mut batch(), 1);
-        assert!(inheritance.source.is_safe(Some(7), at.plus_ms(AGE_MAX_MS - 1)));
-        assert!(!inheritance.source.is_safe(Some(7), at.plus_ms(AGE_MAX_MS)));
-        assert!(!inheritance.source.is_safe(Some(8), at));
+        assert!(inheritance.is_safe(last(7, AGE_MAX_MS - 1)));
+        assert!(!inheritance.is_safe(last(7, AGE_MAX_MS)));
+        assert!(!inheritance.is_safe(last(8, 0)));
+        assert!(!inheritance.is_safe(LastOwner { epoch: 7, lease_end: None }));
 
-        inheritance.take_over(&NatTable::default(), Some(7), 8, at);
-        assert!(inheritance.source.is_safe(Some(8), at.plus_secs(3_600)));
-        assert!(!inheritance.source.is_safe(Some(9), at));
+        inheritance.take_over(&NatTable::default(), Some(last(7, 0)), 8);
+        assert!(inheritance.is_safe(last(8, 3_600_000)));
+        assert!(inheritance.is_safe(LastOwner { epoch: 8, lease_end: None }));
+        assert!(!inheritance.is_safe(last(9, 0)));
     }
 }

@@ -12,7 +12,7 @@
 //! Peers come first. The changes of direct clients get a fixed share of each batch and of the window,
 //! and their blocks are sent only when none of a peer is waiting.
 
-use super::inheritance::Inheritance;
+use super::inheritance::{Inheritance, LastOwner};
 use super::saving::Saver;
 use super::table::NatKeeper;
 use crate::context::Context;
@@ -72,7 +72,7 @@ struct Sent {
     blocks: Vec<NatBlock>,
     records: usize,
     has_whole_blocks: bool,
-    /// The standby's time before which this batch and the earlier ones have all changes, if they do.
+    /// The time before which this batch and the earlier ones have all changes, if they do.
     completes_at: Option<u64>,
 }
 
@@ -125,9 +125,9 @@ struct Standby {
     is_silent: bool,
     /// The time since which there have been outdated blocks.
     outdated_since: Option<Nanos>,
-    /// The standby's time at its latest acknowledgement.
-    clock: Option<u64>,
-    /// The standby's time before which it has all changes.
+    /// Whether the standby has a NAT address for direct clients. It refuses their mappings otherwise.
+    has_direct: bool,
+    /// The time before which the standby has all changes.
     current_at: Option<u64>,
 }
 
@@ -229,15 +229,14 @@ impl Standby {
             return None;
         }
         let (number, has_whole_blocks) = (batch.number, !batch.cleared.is_empty());
-        let completes_at =
-            self.clock.filter(|_| changes.has_all_direct && !self.has_blocks_to_send());
+        let is_complete = self.has_direct && changes.has_all_direct && !self.has_blocks_to_send();
         self.sent.push_back(Sent {
             number,
             at: now,
             blocks,
             records: records.len(),
             has_whole_blocks,
-            completes_at,
+            completes_at: is_complete.then_some(now.0),
         });
         self.last_sent = now;
         batch.records.reserve_exact(records.len() * NatRecord::LEN);
@@ -355,7 +354,7 @@ impl Sender {
             (standby.pass, standby.current_at) = (Some(None), None);
             standby.sent.iter_mut().for_each(|sent| sent.completes_at = None);
         }
-        standby.clock = ack.clock;
+        standby.has_direct = ack.has_direct;
 
         while let Some(sent) = standby.sent.pop_front_if(|sent| sent.number <= ack.number) {
             if sent.number < ack.number {
@@ -416,7 +415,7 @@ impl Receiver {
     }
 
     /// Applies and acknowledges the batches whose blocks are in the table.
-    pub(super) fn apply(&mut self, cx: &mut Context, keeper: &NatKeeper, now: Nanos) {
+    pub(super) fn apply(&mut self, cx: &mut Context, keeper: &NatKeeper) {
         // The table has refused the mappings of an address that it did not have yet.
         let before = keeper.update_direct(&mut self.direct);
         if before.is_some_and(|before| self.direct.iter().any(|it| !before.contains(it))) {
@@ -447,27 +446,24 @@ impl Receiver {
                 table.apply(&record);
             }
             // A standby is not ready while a takeover would discard the direct clients' mappings.
-            let keeps_direct = !table.has_direct() || self.inheritance.is_safe(batch.epoch, now);
+            let has_direct = table.has_direct();
+            let owner =
+                LastOwner { epoch: batch.epoch, lease_end: cx.replica.promise_end(batch.epoch) };
+            let keeps_direct = !has_direct || self.inheritance.is_safe(owner);
             self.has_all = keeps_direct && (self.has_all || batch.completes == Some(copy));
-            let clock = table.has_direct().then_some(now.0);
-            let ack = NatAck { epoch: batch.epoch, number: batch.number, copy, clock };
+            let ack = NatAck { epoch: batch.epoch, number: batch.number, copy, has_direct };
             cx.out.send(from, &MemberMessage::NatAck(ack));
         }
     }
 
     /// Applies the last batches before this member serves. From now on, its own mappings count.
-    pub(super) fn finish(
-        &mut self,
-        cx: &mut Context,
-        keeper: &NatKeeper,
-        previous: Option<Owner>,
-        now: Nanos,
-    ) {
-        self.apply(cx, keeper, now);
+    pub(super) fn finish(&mut self, cx: &mut Context, keeper: &NatKeeper, previous: Option<Owner>) {
+        self.apply(cx, keeper);
         self.waiting.clear();
         let last_epoch = previous.map(|owner| owner.epoch.0);
-        let connections =
-            self.inheritance.take_over(keeper.table(), last_epoch, cx.replica.term(), now);
+        let last =
+            last_epoch.map(|epoch| LastOwner { epoch, lease_end: cx.replica.lease_end(epoch) });
+        let connections = self.inheritance.take_over(keeper.table(), last, cx.replica.term());
         if connections > 0 {
             cx.out.event(MemberEvent::DirectConnectionsReset { connections });
         }

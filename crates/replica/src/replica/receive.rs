@@ -68,6 +68,7 @@ impl Replica {
         let (sent, term, commit) = (envelope.sent, envelope.term, envelope.message.commit);
         let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
         self.evidence.record_vote(&self.node.raft, &envelope);
+        self.lease_ends.learn(&envelope, self.node.raft.term, &self.configuration);
         self.pair_vote.note_agreement(&envelope.message);
         self.forgotten_terms.learn(&envelope);
         self.snapshots_sent.confirm(&mut self.node, &envelope.message);
@@ -175,8 +176,9 @@ impl Replica {
     }
 
     fn heard_leader(&mut self, now: Nanos, leader: Process, term: u64, sent: Nanos) {
-        let until = now.plus_ns(self.config.timing.promise_ns());
-        self.promise.give(leader, term, sent, until);
+        let promise_ns = self.config.timing.promise_ns();
+        self.promise.give(leader, term, sent, now.plus_ns(promise_ns));
+        self.lease_ends.promise(term, sent.plus_ns(promise_ns));
         self.peers.follow(leader.member, now);
         // Ticks due before this message must not count against the promise just given.
         self.ticks.take_due(now);

@@ -129,6 +129,7 @@ fn raft_heartbeat_is_answered_at_once_unless_its_term_is_not_on_disk_yet() {
             promise_ns,
             process: 0,
             forgotten_until: 0,
+            lease_ends: Vec::new(),
             origin: crate::origin::Origin::Unknown,
             member_info: None,
             message,

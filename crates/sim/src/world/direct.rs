@@ -4,6 +4,7 @@
 //! hosts follow TCP's rules for handshakes and resets, but send only when a test tells them to.
 
 use super::{Attachment, SERVICE, Target, Violation, World};
+use holdfast_member::testing;
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_RST, FLAG_SYN};
 use holdfast_packet::{Flow, FlowKey, MacAddr, Side, ethernet, frame, ipv4};
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,6 +225,25 @@ impl World {
             self.run_for_ms(TIMEOUT_MS);
         }
         self.direct.as_ref()?.clients.get(&client).map(|(_, state)| *state)
+    }
+
+    /// Makes the direct clients with these numbers reset their open connections.
+    pub fn reset_direct_clients(&mut self, clients: impl IntoIterator<Item = u16>) {
+        for port in clients {
+            let removed = self.direct.as_mut().and_then(|hosts| hosts.clients.remove(&port));
+            let Some((end, _)) = removed else { continue };
+            let after_request = End { sequence: end.sequence.wrapping_add(DATA_LEN), ..end };
+            self.send_from_client(&after_request.segment(FLAG_RST, None));
+        }
+        self.run_for_ms(TIMEOUT_MS);
+    }
+
+    /// Makes the owner hand out the lowest free NAT ports next, as it does after 64512 connections.
+    pub fn wrap_direct_ports(&self) {
+        let owner = self.owner().and_then(|id| self.node(id));
+        if let Some(nat) = owner.and_then(|node| testing::nat_table(node.member()).direct(NAT)) {
+            nat.wrap_around();
+        }
     }
 
     /// Returns the NAT port of each direct client whose request the server is serving.

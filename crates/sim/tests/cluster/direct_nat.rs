@@ -266,3 +266,57 @@ fn successor_discards_direct_mappings_whose_ports_another_owner_has_reused() {
 fn simulator_detects_a_successor_that_keeps_outdated_direct_mappings() {
     assert_misdirects(take_over_with_outdated_mappings(Some(Mutation::OutdatedDirectMappingsKept)));
 }
+
+/// Pauses the standby with its clock, and lets it take over before it hears from the owner again.
+fn take_over_after_pause(mutation: Option<Mutation>, meanwhile: impl FnOnce(&mut World)) -> World {
+    let mut world = serving(Setup { mutation, witnesses: 1, ..unhurried() });
+    let (first, standby) = (owner(&world), successors(&world, 2)[0]);
+    world.connect_direct(FIRST);
+    world.run_for_ms(500);
+    world.isolate(standby);
+    world.pause_machine(standby);
+    meanwhile(&mut world);
+
+    world.kill(first);
+    world.run_for_ms(1);
+    world.heal();
+    world.wake_machine(standby);
+    run_until_replaced(&mut world, first);
+    world.run_for_ms(100);
+    world
+}
+
+/// Ends the first clients' connections, and gives their ports to the second clients.
+fn reuse_ports(world: &mut World) {
+    let reused = ports(world);
+    assert_eq!(reused.len(), FIRST.len());
+    world.reset_direct_clients(FIRST);
+    assert_eq!(ports(world), BTreeSet::new());
+
+    // A closed connection keeps its port for about 25 s.
+    world.run_for_ms(28_000);
+    world.wrap_direct_ports();
+    world.connect_direct(SECOND);
+    assert_eq!(ports(world), reused);
+}
+
+#[test]
+fn paused_standby_discards_direct_mappings_whose_ports_were_reused_meanwhile() {
+    let mut world = take_over_after_pause(None, reuse_ports);
+    assert_reaches(&mut world, []);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn simulator_detects_a_paused_standby_that_does_not_ask_the_voters_about_the_last_owner() {
+    let mut world = take_over_after_pause(Some(Mutation::VotersLeaseEndsIgnored), reuse_ports);
+    assert_reaches(&mut world, []);
+    assert_misdirects(world);
+}
+
+#[test]
+fn briefly_paused_standby_keeps_the_direct_connections() {
+    let mut world = take_over_after_pause(None, |world| world.run_for_ms(2_000));
+    assert_reaches(&mut world, FIRST);
+    assert_invariants(&mut world);
+}
