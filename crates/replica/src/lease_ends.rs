@@ -16,6 +16,8 @@
 //! * A process knows nothing of its predecessor's promises. It therefore counts only if it has heard
 //!   the leader of T itself. That message was sent later than those to the predecessor, apart from
 //!   the time that a message can spend in flight.
+//! * A process also counts if it has followed the leader of an earlier term, because its predecessor
+//!   then never reached T. It forgets the oldest terms first, so it still knows its promises for T.
 //!
 //! Like Raft, this assumes that F is not itself rolled back together with its memory.
 
@@ -80,15 +82,18 @@ impl LeaseEnds {
 
     fn latest(&self, term: u64, own_id: MemberId) -> Option<Nanos> {
         let election = self.election.as_ref().filter(|election| election.term > term)?;
-        let reported = election.answers.iter().filter_map(|(id, ends)| {
-            let end = ends.iter().find(|end| end.term == term)?;
-            Some((*id, Nanos(end.end_ns)))
-        });
-        let own = self.own.get(&term).map(|end| (own_id, *end));
-        let ends: BTreeMap<MemberId, Nanos> = reported.chain(own).collect();
+        let mut reports = election.answers.clone();
+        reports.insert(own_id, self.report());
 
-        let is_proven = election.configuration.meets_every_majority(|id| ends.contains_key(&id));
-        ends.into_values().max().filter(|_| is_proven)
+        let knows_term = |id: MemberId| {
+            reports.get(&id).is_some_and(|ends| ends.iter().any(|end| end.term <= term))
+        };
+        if !election.configuration.meets_every_majority(knows_term) {
+            return None;
+        }
+
+        let ends = reports.values().flatten().filter(|end| end.term == term);
+        ends.map(|end| Nanos(end.end_ns)).max()
     }
 }
 
@@ -101,7 +106,7 @@ impl Replica {
     }
 
     /// Returns a time on the clock of the leader of an earlier `term`, after which that leader held
-    /// no lease. Returns `None` if too few of the members that elected this one have heard that leader.
+    /// no lease. Returns `None` if too many of the members that elected this one have restarted since.
     #[must_use]
     pub fn lease_end(&self, term: u64) -> Option<Nanos> {
         if mutated(Mutation::VotersLeaseEndsIgnored) {
@@ -133,9 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn lease_end_is_the_latest_promise_of_a_majority_that_has_heard_the_leader() {
+    fn lease_end_is_the_latest_promise_of_a_majority_that_remembers_the_term() {
         assert_eq!(latest(9, &[(TERM, 30), (TERM, 20)]), Some(Nanos(30)));
         assert_eq!(latest(9, &[(TERM, 5), (TERM, 6)]), Some(Nanos(10)));
+        assert_eq!(latest(9, &[(TERM, 30), (6, 99)]), Some(Nanos(30)), "a voter was cut off");
         assert_eq!(latest(9, &[(TERM, 30), (8, 20)]), None, "a voter may have restarted");
         assert_eq!(latest(TERM, &[(TERM, 30), (TERM, 20)]), None, "the voters may promise more");
     }
