@@ -10,11 +10,13 @@
 //! by its quote. An error needs no reply, so it never adds a route.
 
 mod blocks;
+mod family;
 mod forwarding;
 mod netfilter;
 mod networks;
 mod networks_v6;
 mod other_vpns;
+mod passage;
 mod probed;
 mod routes;
 mod rules;

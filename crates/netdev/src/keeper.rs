@@ -136,6 +136,11 @@ impl Keeper {
         self.host.as_ref().map_or(&[], |it| &it.forwarding.routes)
     }
 
+    /// Returns some interfaces that peers' IPv6 cannot reach until the operator turns on forwarding.
+    pub fn unreached_by_ipv6(&self) -> &[String] {
+        self.host.as_ref().map_or(&[], |it| &it.forwarding.unreached_v6)
+    }
+
     /// Returns the text for [`restore_blocks`](crate::restore_blocks), once claims are applied.
     pub fn blocks(&self) -> Option<String> {
         self.host.as_ref()?.routes().blocks.clone()

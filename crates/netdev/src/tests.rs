@@ -8,6 +8,7 @@ mod ipv6_routes;
 mod linux_6_1;
 mod machine;
 mod networks;
+mod networks_v6;
 mod ports;
 mod rings;
 

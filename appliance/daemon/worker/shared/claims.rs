@@ -135,6 +135,8 @@ impl Facts {
         });
         claims.peers = Peers {
             reach_networks: self.host.reach_networks,
+            has_ipv6: self.insides.iter().any(IpAddr::is_ipv6)
+                && networks.local.iter().any(|(_, range)| range.first().is_ipv6()),
             pools: networks.pools.iter().filter_map(subnet_of).collect(),
             hidden: if self.allows_nat_bypass { Vec::new() } else { hidden_ranges(networks) },
             networks: networks.remote.iter().filter(is_remote).flat_map(prefixes).collect(),

@@ -77,6 +77,7 @@ impl Reporter {
         let strays = keeper.stray_ike().iter();
         let strays =
             strays.map(|it| Problem::ike_not_served(it.source, it.destination, &it.interface));
+        let unreached = keeper.unreached_by_ipv6().iter().map(Problem::ipv6_not_forwarded);
         let report = HostReport {
             side: self.side,
             address: self.own,
@@ -89,7 +90,7 @@ impl Reporter {
                 .chain(self.failure.clone())
                 .chain(keeper.pool_overlaps().iter().map(Problem::pool_overlaps_subnet))
                 .collect(),
-            notices: shortage.into_iter().chain(strays).collect(),
+            notices: shortage.into_iter().chain(strays).chain(unreached).collect(),
         };
         self.reports.send_within(1, report);
     }

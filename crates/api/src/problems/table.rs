@@ -329,6 +329,10 @@ problems! {
     PoolOverlapsSubnet = pool_overlaps_subnet(subnet) about subnet:
         "a pool overlaps this machine's subnet {subnet}, so peers and hosts can have the same address",
         "change the addresses of the pool or of that subnet";
+    /// The kernel cannot forward IPv6 for single interfaces, as before Linux 6.17. This is a notice.
+    Ipv6NotForwarded = ipv6_not_forwarded(interface) about interface:
+        "peers do not reach the IPv6 networks on {interface}, because this machine does not forward IPv6",
+        "upgrade to Linux 6.17, or set `net.ipv6.conf.all.forwarding = 1`; that makes the machine a router, so first set its firewall, and accept_ra = 2 on interfaces that need router advertisements";
     LroEnabled = lro_enabled(interface) about interface:
         "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
         "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";

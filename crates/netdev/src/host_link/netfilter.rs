@@ -22,6 +22,8 @@
 //! }
 //! ```
 //!
+//! The table `ip6 holdfast` has the same first two chains, with `oifname` in the last rule.
+//!
 //! The chain `hidden` exists while peers are behind source NAT. It follows the kernel's source NAT,
 //! so that a masqueraded container counts as the machine.
 //!
@@ -29,7 +31,8 @@
 //! listed in the order of their numbers in `linux/netfilter/nf_tables.h`.
 
 use super::HOST_INTERFACE;
-use crate::netlink::{DUMP, attribute, encode, exchange_with, message};
+use super::family::Family;
+use crate::netlink::{DUMP, attribute, encode, exchange_with, ip_address, message};
 use rustix::net::netlink::NETFILTER;
 use std::collections::BTreeSet;
 use std::io;
@@ -53,8 +56,6 @@ const EXEMPTIONS: usize = 3;
 /// The limit on the private servers, whose rules must fit one transaction.
 const PRIVATE_MAX: usize = 400;
 
-/// A `nfgenmsg` for IPv4.
-const HEAD: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 const REGISTER: &[u8] = &libc::NFT_REG_1.to_be_bytes();
 const STATUS_DNAT: u32 = 0x20;
 const DIRECTION_REPLY: u8 = 1;
@@ -69,9 +70,25 @@ pub(super) struct Closed {
     /// The interfaces on which the kernel forwards only replies to peers.
     pub(super) guarded: BTreeSet<String>,
     /// The servers that are closed to peers. Docker would pass a peer's packet to the container's address.
-    pub(super) private: BTreeSet<SocketAddrV4>,
+    pub(super) private: BTreeSet<PrivateServer>,
     /// The addresses to which the kernel forwards only replies, in order.
     pub(super) hidden: Vec<RangeInclusive<Ipv4Addr>>,
+}
+
+/// A server that is closed to peers.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PrivateServer {
+    At(SocketAddrV4),
+    /// A server whose address is unknown.
+    Behind {
+        interface: String,
+        port: u16,
+    },
+}
+
+/// Returns a `nfgenmsg`.
+const fn head(family: i32) -> [u8; 4] {
+    [family as u8, 0, 0, 0]
 }
 
 /// Encodes attributes with the types 1, 2 and so on, and leaves out the empty ones.
@@ -102,33 +119,38 @@ fn verdict(code: i32) -> Vec<u8> {
     expression("immediate", &[&libc::NFT_REG_VERDICT.to_be_bytes(), &data])
 }
 
-fn request(kind: i32, flags: i32, values: &[&[u8]]) -> Vec<u8> {
+fn request(family: Family, kind: i32, flags: i32, values: &[&[u8]]) -> Vec<u8> {
     let kind = (libc::NFNL_SUBSYS_NFTABLES << 8) | kind;
-    message(kind as u16, flags as u16, &[&HEAD[..], &fields(values)].concat(), &[])
+    message(kind as u16, flags as u16, &[&head(family.number())[..], &fields(values)].concat(), &[])
 }
 
-fn chain(name: &[u8], kind: &[u8], hook: i32, priority: i32) -> Vec<u8> {
+fn chain(family: Family, name: &[u8], kind: &[u8], hook: i32, priority: i32) -> Vec<u8> {
     let hook = fields(&[&hook.to_be_bytes(), &priority.to_be_bytes()]);
-    request(libc::NFT_MSG_NEWCHAIN, libc::NLM_F_CREATE, &[TABLE, &[], name, &hook, &[], &[], kind])
+    request(
+        family,
+        libc::NFT_MSG_NEWCHAIN,
+        libc::NLM_F_CREATE,
+        &[TABLE, &[], name, &hook, &[], &[], kind],
+    )
 }
 
-fn rule(chain: &[u8], expressions: &[Vec<u8>]) -> Vec<u8> {
+fn rule(family: Family, chain: &[u8], expressions: &[Vec<u8>]) -> Vec<u8> {
     let flags = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
-    request(libc::NFT_MSG_NEWRULE, flags, &[TABLE, chain, &[], &expressions.concat()])
+    request(family, libc::NFT_MSG_NEWRULE, flags, &[TABLE, chain, &[], &expressions.concat()])
 }
 
-fn new_table() -> Vec<u8> {
-    request(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, &[TABLE])
+fn new_table(family: Family) -> Vec<u8> {
+    request(family, libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, &[TABLE])
 }
 
 /// Deletes the table if it exists and applies `requests`, in one transaction.
-fn replace(requests: Vec<Vec<u8>>) -> io::Result<()> {
+fn replace(family: Family, requests: Vec<Vec<u8>>) -> io::Result<()> {
     let edge =
         |kind: i32| message(kind as u16, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8], &[]);
     let mut batch = vec![
         edge(libc::NFNL_MSG_BATCH_BEGIN),
-        new_table(),
-        request(libc::NFT_MSG_DELTABLE, 0, &[TABLE]),
+        new_table(family),
+        request(family, libc::NFT_MSG_DELTABLE, 0, &[TABLE]),
     ];
     batch.extend(requests);
     let last = batch.len() - 1;
@@ -156,7 +178,7 @@ fn is_reply() -> Vec<u8> {
 }
 
 /// Returns the chain that closes `ranges` to all but the machine and the replies to peers.
-fn hidden_chain(ranges: &[RangeInclusive<Ipv4Addr>]) -> Vec<Vec<u8>> {
+fn hidden_chain(family: Family, ranges: &[RangeInclusive<Ipv4Addr>]) -> Vec<Vec<u8>> {
     let Some(highest) = ranges.last().map(RangeInclusive::end) else { return Vec::new() };
     let source_type = expression(
         "fib",
@@ -170,8 +192,8 @@ fn hidden_chain(ranges: &[RangeInclusive<Ipv4Addr>]) -> Vec<Vec<u8>> {
     ];
 
     let mut requests =
-        vec![chain(HIDDEN, b"filter\0", libc::NF_INET_POST_ROUTING, HIDDEN_PRIORITY)];
-    requests.extend(exemptions.map(|it| rule(HIDDEN, &[it, verdict(libc::NF_ACCEPT)])));
+        vec![chain(family, HIDDEN, b"filter\0", libc::NF_INET_POST_ROUTING, HIDDEN_PRIORITY)];
+    requests.extend(exemptions.map(|it| rule(family, HIDDEN, &[it, verdict(libc::NF_ACCEPT)])));
     for (number, range) in (1..=HIDDEN_MAX).zip(ranges) {
         // The last rule that fits also covers the remaining ranges, so that none of them is open.
         let end = if number == HIDDEN_MAX { highest } else { range.end() };
@@ -181,12 +203,15 @@ fn hidden_chain(ranges: &[RangeInclusive<Ipv4Addr>]) -> Vec<Vec<u8>> {
             compare(libc::NFT_CMP_LTE, &end.octets()),
             verdict(libc::NF_DROP),
         ];
-        requests.push(rule(HIDDEN, &expressions));
+        requests.push(rule(family, HIDDEN, &expressions));
     }
     requests
 }
 
-pub(super) fn install(Closed { guarded, private, hidden }: &Closed) -> io::Result<()> {
+pub(super) fn install(
+    family: Family,
+    Closed { guarded, private, hidden }: &Closed,
+) -> io::Result<()> {
     if private.len() > PRIVATE_MAX {
         return Err(io::Error::other(format!(
             "more than {PRIVATE_MAX} ports are published on loopback addresses"
@@ -202,69 +227,81 @@ pub(super) fn install(Closed { guarded, private, hidden }: &Closed) -> io::Resul
     // A container's published port keeps seeing the peer's address.
     let is_direct = has_dnat(libc::NFT_CMP_EQ);
     let fixed: [_; FIXED_RULES] = [
-        rule(POSTROUTING, &[from(HOST_INTERFACE), is_direct, expression("masq", &[])]),
-        rule(FORWARD, &[from(HOST_INTERFACE), to_peer(), verdict(libc::NF_DROP)]),
-        rule(FORWARD, &[to_peer(), is_reply(), verdict(libc::NF_ACCEPT)]),
+        rule(family, POSTROUTING, &[from(HOST_INTERFACE), is_direct, expression("masq", &[])]),
+        rule(family, FORWARD, &[from(HOST_INTERFACE), to_peer(), verdict(libc::NF_DROP)]),
+        rule(family, FORWARD, &[to_peer(), is_reply(), verdict(libc::NF_ACCEPT)]),
     ];
     let mut requests = vec![
-        new_table(),
-        chain(POSTROUTING, b"nat\0", libc::NF_INET_POST_ROUTING, NAT_PRIORITY),
-        chain(FORWARD, b"filter\0", libc::NF_INET_FORWARD, 0),
+        new_table(family),
+        chain(family, POSTROUTING, b"nat\0", libc::NF_INET_POST_ROUTING, NAT_PRIORITY),
+        chain(family, FORWARD, b"filter\0", libc::NF_INET_FORWARD, 0),
     ];
     requests.extend(fixed);
     // With br_netfilter, the frames that stay within a bridge pass this hook too.
     let leaves = |name: &str| interface(libc::NFT_META_OIFNAME, libc::NFT_CMP_NEQ, name);
     requests.extend(
-        guarded.iter().map(|it| rule(FORWARD, &[from(it), leaves(it), verdict(libc::NF_DROP)])),
+        guarded
+            .iter()
+            .map(|it| rule(family, FORWARD, &[from(it), leaves(it), verdict(libc::NF_DROP)])),
     );
+    let icmp = match family {
+        Family::V4 => libc::IPPROTO_ICMP,
+        Family::V6 => libc::IPPROTO_ICMPV6,
+    };
     let exemptions: [_; EXEMPTIONS] = [
         interface(libc::NFT_META_IIFNAME, libc::NFT_CMP_NEQ, HOST_INTERFACE),
         // The same server may also be published for everybody.
         has_dnat(libc::NFT_CMP_NEQ),
-        [
-            load("meta", libc::NFT_META_L4PROTO),
-            compare(libc::NFT_CMP_EQ, &[libc::IPPROTO_ICMP as u8]),
-        ]
-        .concat(),
+        [load("meta", libc::NFT_META_L4PROTO), compare(libc::NFT_CMP_EQ, &[icmp as u8])].concat(),
     ];
-    requests.extend(exemptions.map(|it| rule(FORWARD, &[it, verdict(libc::NF_ACCEPT)])));
+    requests.extend(exemptions.map(|it| rule(family, FORWARD, &[it, verdict(libc::NF_ACCEPT)])));
     requests.extend(private.iter().map(|it| {
-        let address = has(libc::NFT_PAYLOAD_NETWORK_HEADER, DESTINATION_AT, &it.ip().octets());
-        let port = has(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 2, &it.port().to_be_bytes());
-        rule(FORWARD, &[address, port, verdict(libc::NF_DROP)])
+        let (place, port) = match it {
+            PrivateServer::At(server) => {
+                let address = server.ip().octets();
+                (has(libc::NFT_PAYLOAD_NETWORK_HEADER, DESTINATION_AT, &address), server.port())
+            }
+            PrivateServer::Behind { interface: name, port } => {
+                (interface(libc::NFT_META_OIFNAME, libc::NFT_CMP_EQ, name), *port)
+            }
+        };
+        let port = has(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 2, &port.to_be_bytes());
+        rule(family, FORWARD, &[place, port, verdict(libc::NF_DROP)])
     }));
-    requests.extend(hidden_chain(hidden));
-    replace(requests)
+    requests.extend(hidden_chain(family, hidden));
+    replace(family, requests)
 }
 
-pub(super) fn remove() -> io::Result<()> {
-    replace(Vec::new())
+pub(super) fn remove(family: Family) -> io::Result<()> {
+    replace(family, Vec::new())
 }
 
 /// Returns the number of rules in the table, which is 0 if the kernel has no nftables.
-pub(super) fn rule_count() -> usize {
-    let request = request(libc::NFT_MSG_GETRULE, libc::NLM_F_DUMP, &[TABLE]);
+pub(super) fn rule_count(family: Family) -> usize {
+    let request = request(family, libc::NFT_MSG_GETRULE, libc::NLM_F_DUMP, &[TABLE]);
     exchange_with(Some(NETFILTER), &request).map_or(0, |rules| rules.len())
 }
 
-pub(super) fn is_installed(Closed { guarded, private, hidden }: &Closed) -> bool {
+pub(super) fn is_installed(family: Family, Closed { guarded, private, hidden }: &Closed) -> bool {
     let of_hidden = match hidden.len() {
         0 => 0,
         count => HIDDEN_EXEMPTIONS + count.min(HIDDEN_MAX),
     };
-    rule_count() == FIXED_RULES + guarded.len() + EXEMPTIONS + private.len() + of_hidden
+    rule_count(family) == FIXED_RULES + guarded.len() + EXEMPTIONS + private.len() + of_hidden
 }
 
 /// Returns the sources of the flows that the kernel masquerades.
 pub(super) fn masqueraded_hosts() -> BTreeSet<IpAddr> {
+    let head = head(libc::AF_UNSPEC);
     let host = |flow: &Vec<u8>| {
         // The original tuple and its source have the type 1; the reply and its destination have 2.
+        // The types of IPv6 addresses are higher by 2.
         let [original, translated] = [1, 2].map(|kind| {
-            let addresses = attribute(attribute(flow, HEAD.len(), kind)?, 0, 1)?;
-            <[u8; 4]>::try_from(attribute(addresses, 0, kind)?).ok()
+            let addresses = attribute(attribute(flow, head.len(), kind)?, 0, 1)?;
+            ip_address(attribute(addresses, 0, kind).or_else(|| attribute(addresses, 0, kind + 2))?)
         });
-        original.filter(|_| original != translated).map(IpAddr::from)
+        original.filter(|_| original != translated)
     };
-    let flows = exchange_with(Some(NETFILTER), &message(CONNTRACK_GET, DUMP, &HEAD, &[]));
+    let flows = exchange_with(Some(NETFILTER), &message(CONNTRACK_GET, DUMP, &head, &[]));
     flows.iter().flatten().filter_map(host).collect()
 }

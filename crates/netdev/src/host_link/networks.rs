@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr};
 pub(super) const ROUTES_MAX: usize = 16_384;
 pub(super) const LOOPBACK: u32 = 1;
 
-/// The machine's local and main IPv4 routing tables.
+/// The machine's local and main routing tables of one IP version.
 #[derive(Debug, Default)]
 pub struct MachineNetworks {
     /// One route for each destination, the widest first.

@@ -1,50 +1,46 @@
 //! Reads the IPv6 routes that peers can follow.
-//!
-//! Unlike for IPv4, the kernel forwards nothing for peers: IPv6 forwarding is a setting of the whole
-//! machine, which would then ignore its router's advertisements. Routes through other interfaces are
-//! therefore left out, unless they close another VPN.
 
 use super::networks::{LOOPBACK, MachineNetworks, ROUTES_MAX, machine_route};
 use super::other_vpns::IPV6;
 use super::routes::{MAIN, has_ipv6};
 use crate::PEER_METRICS;
 use crate::netlink::KernelRoute;
-use holdfast_packet::route::{MachineRoute, NextHop};
+use holdfast_packet::route::NextHop;
 use std::cmp::Reverse;
 use std::io;
 use std::net::IpAddr;
 
 /// Returns one route for each destination, including the default route, the widest first.
-pub(super) fn read(shared: u32, closes_vpns: bool) -> io::Result<Vec<MachineRoute>> {
+pub(super) fn read(shared: u32, tun: u32) -> io::Result<MachineNetworks> {
+    let mut networks = MachineNetworks::default();
     if !has_ipv6() {
-        return Ok(Vec::new());
+        return Ok(networks);
     }
 
-    let mut networks =
-        MachineNetworks { routes: read_tables(shared)?, ..MachineNetworks::default() };
-    if closes_vpns {
-        networks.close_vpns(&IPV6, shared, false)?;
-    }
-    networks.routes.retain(|it| it.next_hop != NextHop::Kernel);
-    Ok(networks.routes)
-}
-
-fn read_tables(shared: u32) -> io::Result<Vec<MachineRoute>> {
     let mut all = Vec::new();
     for table in [libc::RT_TABLE_LOCAL.into(), MAIN] {
         let filter = [(libc::RTA_TABLE, &u32::to_ne_bytes(table)[..])];
         all.extend(KernelRoute::dump(libc::AF_INET6, &filter)?);
     }
-    all.retain(|it| is_global(it.address) && !PEER_METRICS.contains(&it.metric));
+    all.retain(|it| {
+        is_global(it.address) && !PEER_METRICS.contains(&it.metric) && it.interface != tun
+    });
     all.sort_by_key(|it| {
         (it.length, it.address, Reverse(it.table), it.is_down, it.metric, it.router)
     });
 
     let destinations = all.chunk_by(|one, other| one.destination() == other.destination());
-    let routes = destinations.filter_map(|candidates| {
-        Some(machine_route(candidates.first()?.destination(), next_hop(shared, candidates)?))
-    });
-    Ok(routes.take(ROUTES_MAX).collect())
+    let routes = destinations.filter_map(|it| Some((it, next_hop(shared, it)?)));
+    for (candidates, next_hop) in routes.take(ROUTES_MAX) {
+        if next_hop == NextHop::Kernel {
+            let usable = candidates.iter().filter(|it| it.is_unicast() && it.interface != LOOPBACK);
+            networks.interfaces.extend(usable.map(|it| it.interface));
+        }
+        networks
+            .routes
+            .extend(candidates.first().map(|it| machine_route(it.destination(), next_hop)));
+    }
+    Ok(networks)
 }
 
 fn is_global(address: IpAddr) -> bool {

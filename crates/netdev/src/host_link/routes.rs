@@ -12,7 +12,7 @@
 //! unreachable. The last two outlive the process, so that no packet for a peer leaves in clear.
 
 use super::rules::{HOSTS, NETWORKS, Rule, TRANSIT};
-use super::{KnownHosts, ORIGIN, blocks, forwarding, netfilter};
+use super::{KnownHosts, ORIGIN, blocks, netfilter, passage};
 use crate::claims::supernets;
 use crate::netlink::{Route, name_of};
 use crate::sockets::Socket;
@@ -63,6 +63,8 @@ pub struct Peers {
     pub owner: Option<Ipv4Addr>,
     /// Whether peers reach the machine's other networks.
     pub reach_networks: bool,
+    /// Whether the tunnels carry IPv6 to the inside.
+    pub has_ipv6: bool,
     /// The pools that lease a whole prefix apart from its first and last address.
     pub pools: BTreeSet<Network>,
     /// The addresses of the peers behind source NAT, in order. The machine's other networks can only
@@ -309,7 +311,7 @@ impl Routes {
         let rules = rules.chain([Rule::End, Rule::Lookup(HOSTS), Rule::Lookup(NETWORKS)]).collect();
         self.blocks = Some(blocks::text(&routes, &rules));
         let mut present = Rule::installed()?;
-        present.retain(|it| !matches!(it, Rule::Local(_) | Rule::Guard(_)));
+        present.retain(|it| !matches!(it, Rule::Local(..) | Rule::Guard(..)));
         let ruled = reconcile(&present, &rules, Rule::set);
         is_up.and(ruled).and(reconcile(&installed, &routes, Route::set))
     }
@@ -320,7 +322,7 @@ impl Routes {
 /// # Errors
 /// Returns the kernel's refusal.
 pub fn remove_peer_routes() -> io::Result<()> {
-    forwarding::remove()?;
+    passage::remove()?;
     reconcile(&installed()?.0, &BTreeSet::new(), Route::set)?;
     reconcile(&Rule::installed()?, &BTreeSet::new(), Rule::set)
 }

@@ -1,5 +1,6 @@
 //! The routing rules that lead to the tables of the routes to peers.
 
+use super::family::Family;
 use crate::Network;
 use crate::netlink::{CREATE_IF_MISSING, DUMP, attribute, exchange, ip_address, message};
 use crate::sys::{half_at, word_at};
@@ -46,9 +47,9 @@ pub(super) enum Rule {
     /// Applies the table [`HOSTS`] to IPv6.
     HostsV6,
     /// Exempts the machine's addresses from the guard. With VRFs, the kernel's own rule comes later.
-    Local(String),
+    Local(Family, String),
     /// Drops the packets from this interface that are neither for the machine nor for a peer.
-    Guard(String),
+    Guard(Family, String),
     /// Applies the table [`TRANSIT`] to the packets that the kernel forwards from this interface.
     Transit(String),
     TransitV6(String),
@@ -65,8 +66,8 @@ impl Rule {
             Self::HostsV6 => (ACTION_LOOKUP, HOSTS, 0),
             Self::Skip(port) => (ACTION_GOTO, SKIP, port),
             Self::Lookup(table) => (ACTION_LOOKUP, table, 0),
-            Self::Guard(_) => (ACTION_BLACKHOLE, GUARD, 0),
-            Self::Local(_) => (ACTION_LOOKUP, LOCAL, 0),
+            Self::Guard(..) => (ACTION_BLACKHOLE, GUARD, 0),
+            Self::Local(..) => (ACTION_LOOKUP, LOCAL, 0),
             Self::Transit(_) | Self::TransitV6(_) => (ACTION_LOOKUP, TRANSIT, 0),
         };
         let ([priority, end, local], ports) = (
@@ -75,28 +76,30 @@ impl Rule {
         );
         let mut attributes = vec![(FRA_PRIORITY, &priority[..]), (FRA_PROTOCOL, &[super::ORIGIN])];
         match self {
-            Self::End | Self::Guard(_) => {}
+            Self::End | Self::Guard(..) => {}
             Self::Skip(_) => attributes.extend([
                 (FRA_GOTO, &end[..]),
                 (FRA_IP_PROTO, &[PROTOCOL_TCP]),
                 (FRA_SPORT_RANGE, ports.as_flattened()),
             ]),
-            Self::Local(_) => attributes.push((FRA_TABLE, &local)),
+            Self::Local(..) => attributes.push((FRA_TABLE, &local)),
             Self::Lookup(_) | Self::HostsV6 | Self::Transit(_) | Self::TransitV6(_) => {
                 attributes.push((FRA_TABLE, &priority))
             }
         }
-        if let Self::Local(name) | Self::Guard(name) | Self::Transit(name) | Self::TransitV6(name) =
-            self
+        if let Self::Local(_, name)
+        | Self::Guard(_, name)
+        | Self::Transit(name)
+        | Self::TransitV6(name) = self
         {
             attributes.push((FRA_IIFNAME, name.as_bytes()));
         }
         let (kind, flags) =
             if is_wanted { (libc::RTM_NEWRULE, CREATE_IF_MISSING) } else { (libc::RTM_DELRULE, 0) };
-        let family = if matches!(self, Self::TransitV6(_) | Self::HostsV6) {
-            libc::AF_INET6
-        } else {
-            libc::AF_INET
+        let family = match self {
+            Self::Local(family, _) | Self::Guard(family, _) => family.number(),
+            Self::TransitV6(_) | Self::HostsV6 => libc::AF_INET6,
+            Self::End | Self::Skip(_) | Self::Lookup(_) | Self::Transit(_) => libc::AF_INET,
         };
         exchange(&message(kind, flags, &head(family, action), &attributes)).map(drop)
     }
@@ -106,13 +109,14 @@ impl Rule {
             let get = |kind| attribute(message, HEAD_LEN, kind).unwrap_or_default();
             let name = || String::from_utf8_lossy(get(FRA_IIFNAME)).replace('\0', "");
             let is_v6 = message.first() == Some(&(libc::AF_INET6 as u8));
+            let family = if is_v6 { Family::V6 } else { Family::V4 };
             match word_at(get(FRA_PRIORITY), 0) {
                 _ if get(FRA_PROTOCOL) != [super::ORIGIN] => None,
                 HOSTS if is_v6 => Some(Self::HostsV6),
                 TRANSIT if is_v6 => Some(Self::TransitV6(name())),
                 END => Some(Self::End),
-                LOCAL => Some(Self::Local(name())),
-                GUARD => Some(Self::Guard(name())),
+                LOCAL => Some(Self::Local(family, name())),
+                GUARD => Some(Self::Guard(family, name())),
                 TRANSIT => Some(Self::Transit(name())),
                 SKIP => Some(Self::Skip(half_at(get(FRA_SPORT_RANGE), 0))),
                 table @ (HOSTS | NETWORKS) => Some(Self::Lookup(table)),
