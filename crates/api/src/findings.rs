@@ -73,6 +73,9 @@ finding_codes! {
         DirectOverlap = "direct_overlap";
         /// A pool or a remote network takes addresses from which a service has admitted direct clients.
         DirectClientsDisplaced = "direct_clients_displaced";
+        /// A service's `direct_from` has addresses of a remote network that is wider than a /8, of a BGP
+        /// filter or of a connection in transport mode. They are admitted whenever no peer uses them.
+        DirectSourcesAmbiguous = "direct_sources_ambiguous";
         /// A removed user, or a replaced password or key, works again.
         CredentialRevived = "credential_revived";
         /// A file or a replaced entry omits an option which restricted access.

@@ -271,15 +271,16 @@ impl Comparison<'_> {
             self.add(FindingCode::DirectClientsDisplaced, Severity::Hazard, what, remedy);
         }
 
+        // Only the operator knows whether such a range stands for a site or for "anywhere".
         let shadowed = is_shadowed.without(&was_shadowed);
         if !shadowed.is_empty() {
             let what = format!(
-                "direct clients in {shadowed} lose service {} while a peer of connection {} has an SA or a route for their addresses",
+                "service {} will admit {shadowed} without a tunnel only while no peer of connection {} has an SA or a route for those addresses: direct clients lose the service when the tunnel comes up, and a site's addresses are admitted in clear while it is down",
                 quoted(&self.name),
                 claims.holders(&shadowed, Claim::WhileUsed)
             );
-            let remedy = "narrow the connection's remote_ts to the peer's networks";
-            self.add(FindingCode::DirectOverlap, Severity::Warning, what, remedy);
+            let remedy = "list the peer's own networks in the connection's remote_ts, or remove these addresses from direct_from";
+            self.add(FindingCode::DirectSourcesAmbiguous, Severity::Hazard, what, remedy);
         }
     }
 }
@@ -376,11 +377,20 @@ mod tests {
             &hub("'10.60.7.0/24'"),
             &[gain("10.60.7.0/24"), overlap(Severity::Warning, "connection \"acme\" has")],
         );
+    }
 
+    #[test]
+    fn direct_sources_in_a_remote_network_wider_than_a_site_are_a_hazard() {
         let office = hub(OFFICE);
-        let anywhere = with_site(&office, "0.0.0.0/0");
-        assert_finds(&office, &anywhere, &[overlap(Severity::Warning, "in 10.1.0.0/16 ")]);
-        assert_finds(&anywhere, &anywhere, &[]);
+        let hazard = (FindingCode::DirectSourcesAmbiguous, Severity::Hazard, "admit 10.1.0.0/16 ");
+        for network in ["0.0.0.0/0", "10.0.0.0/7"] {
+            let both = with_site(&office, network);
+            assert_finds(&office, &both, &[hazard]);
+            assert_finds(&with_site(HUB, network), &both, &[gain("in 10.1.0.0/16 "), hazard]);
+            assert_finds(&both, &both, &[]);
+            assert_finds(&both, &office, &[]);
+        }
+        assert_finds(&office, &with_site(&office, "12.0.0.0/7"), &[]);
 
         // The workers know that the connection's own local network is not behind its tunnel.
         let local = office.replace("name = 'acme'", "name = 'acme'\nlocal_ts = ['10.1.0.0/16']");

@@ -21,10 +21,12 @@ const HARMLESS: [FindingCode; 10] = [
 ];
 
 /// The hazards that no trial's plan has, each with the reason and with its own test.
-const WITHOUT_TRIAL: [FindingCode; 2] = [
+const WITHOUT_TRIAL: [FindingCode; 3] = [
     // The surveys have only peers, and no direct clients.
     // `site_that_takes_the_addresses_of_known_direct_clients_is_a_hazard`
     FindingCode::DirectClientsDisplaced,
+    // `direct_sources_in_a_remote_network_wider_than_a_site_are_a_hazard`
+    FindingCode::DirectSourcesAmbiguous,
     // A drain changes no setting.
     // `draining_the_last_healthy_target_needs_consent_in_every_form_and_on_every_member`
     FindingCode::ServiceEmptied,
