@@ -609,7 +609,7 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
 }
 
 #[test]
-fn flow_list_tells_direct_clients_from_peers_if_there_are_any() {
+fn flow_list_distinguishes_direct_clients_from_peers_if_there_are_any() {
     let shown = |list| against(ResponseKind::FlowList(list), &["flow", "list", "--wide"]).0.out;
     let mut list = samples::flows();
     assert!(!shown(list.clone()).contains("CLIENT"));

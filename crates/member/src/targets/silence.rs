@@ -12,6 +12,7 @@ mod evidence;
 mod findings;
 mod judge;
 mod probes;
+mod schedule;
 mod sending;
 #[cfg(test)]
 mod tests;

@@ -104,11 +104,11 @@ impl KernelRoute {
 
     /// Works like [`Self::to`] for a host of either IP version.
     pub(crate) fn to_any(host: IpAddr) -> Option<Self> {
-        let (head, octets) = match host {
+        let (head, address) = match host {
             IpAddr::V4(host) => (head(libc::AF_INET, 32), host.octets().to_vec()),
             IpAddr::V6(host) => (head(libc::AF_INET6, 128), host.octets().to_vec()),
         };
-        let request = message(libc::RTM_GETROUTE, 0, &head, &[(libc::RTA_DST, &octets[..])]);
+        let request = message(libc::RTM_GETROUTE, 0, &head, &[(libc::RTA_DST, &address[..])]);
         Self::parse(exchange(&request).ok()?.first()?)
     }
 

@@ -1,12 +1,14 @@
 //! Builds the workers' table for an interface that is shared with the kernel.
 
 use super::{ConnectionTables, TablesKeeper};
+use crate::config::ServiceConfig;
 use crate::context::Context;
 use crate::succession::Succession;
 use crate::{Connection, Member};
 use holdfast_datapath::{ConnectionNetworks, HostTable, LearnedAddresses, MachineRoutes};
 use holdfast_packet::Nanos;
 use holdfast_packet::route::NextHop;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -79,8 +81,8 @@ pub(super) fn table(
     cluster_ports.dedup();
     let is_open = traffic.addresses.nat.machine_networks && traffic.own.host_address().is_some();
     let [outside_v6, inside_v6] = traffic.own.v6;
-    let mut direct = traffic.direct_addresses();
-    direct.extend(traffic.direct_nat_addresses().into_iter().map(IpAddr::V4));
+    let direct: BTreeSet<_> =
+        traffic.services.iter().flat_map(ServiceConfig::addresses_for_direct_clients).collect();
     Some(Box::new(HostTable {
         // No reply could return without an inside IPv6 address.
         own_v6: inside_v6

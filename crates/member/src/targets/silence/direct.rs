@@ -1,7 +1,7 @@
 //! Probes each target on the path that direct clients take.
 //!
-//! Nothing is learned from these clients' handshakes, because strangers must cause no work here and
-//! direct return hides the answers. The paths therefore follow from the configuration.
+//! Nothing is learned from these clients' handshakes, because unauthenticated clients must cause no
+//! work here and direct return hides the answers. The paths therefore follow from the configuration.
 //!
 //! | Delivery      | The SYN goes                                   | It shows that the target            |
 //! |---------------|------------------------------------------------|-------------------------------------|
@@ -13,6 +13,7 @@
 
 use super::findings::Findings;
 use super::port_on_target;
+use super::schedule::{Schedule, longest_due};
 use crate::config::{Delivery, MemberConfig, ServiceConfig, TargetConfig};
 use crate::limits;
 use crate::member::Member;
@@ -104,9 +105,7 @@ struct Path {
     users: Users,
     /// The number of all its probes, so that a repeated SYN continues the target's handshake.
     number: u16,
-    due: Nanos,
-    /// The number of probes since the last accepted one, including the one in progress.
-    misses: u8,
+    schedule: Schedule,
 }
 
 /// The owner's tests of the paths of direct clients.
@@ -132,22 +131,20 @@ impl DirectProber {
             let path = before.remove(&ends).unwrap_or_else(|| {
                 self.number = self.number.wrapping_add(2);
                 let misses = if has_failed { limits::TARGET_PROBE_MISSES } else { 0 };
-                Path { users: Users::default(), number: self.number, due: now, misses }
+                let schedule = Schedule { due: now, misses };
+                Path { users: Users::default(), number: self.number, schedule }
             });
             self.paths.insert(ends, Path { users, ..path });
         }
 
-        let mut due: Vec<_> = self.paths.iter_mut().filter(|(_, it)| it.due <= now).collect();
-        due.sort_by_key(|(_, it)| it.due);
+        let all = self.paths.iter().map(|(ends, it)| (it.schedule.due, *ends));
+        let due = longest_due(all.filter(|(due, _)| *due <= now));
 
         let mut probes = Vec::new();
-        for (ends, path) in due.into_iter().take(limits::TARGET_PROBES_PER_ROUND) {
-            path.misses = path.misses.saturating_add(1);
-            path.due = now.plus_ms(match path.misses > limits::TARGET_PROBE_MISSES {
-                true => limits::TARGET_PROBE_MS,
-                false => limits::TARGET_PROBE_RETRY_MS,
-            });
-            probes.push((*ends, path.number));
+        for ends in due {
+            let Some(path) = self.paths.get_mut(&ends) else { continue };
+            path.schedule.count_round(now, true);
+            probes.push((ends, path.number));
         }
         probes
     }
@@ -158,13 +155,13 @@ impl DirectProber {
         for (ends, path) in self.paths.iter_mut().filter(|(it, _)| it.source == answer.to) {
             if path.number.wrapping_add(1) == answer.number {
                 if answer.is_accepted || !path.users.needs_listener {
-                    (path.misses, path.due) = (0, now.plus_ms(limits::TARGET_PROBE_MS));
+                    path.schedule.rest(now);
                 }
                 candidates = vec![*ends];
                 break;
             }
             // An unknown number is that of a previous owner's handshake, which blocks its path.
-            if path.misses > 0 && candidates.len() < limits::TARGET_PROBES_PER_ROUND {
+            if path.schedule.misses > 0 && candidates.len() < limits::TARGET_PROBES_PER_ROUND {
                 candidates.push(*ends);
             }
         }
@@ -173,7 +170,7 @@ impl DirectProber {
 
     /// Returns the backends whose paths have failed.
     pub(super) fn failures(&self) -> BTreeSet<DirectFailure> {
-        let failed = self.paths.values().filter(|it| it.misses > limits::TARGET_PROBE_MISSES);
+        let failed = self.paths.values().filter(|it| it.schedule.has_failed());
         failed.flat_map(|it| it.users.failures()).take(limits::SILENT_BACKENDS_MAX).collect()
     }
 }

@@ -10,6 +10,7 @@ mod sizing;
 mod tests;
 
 use super::findings::{Findings, Silent, Symptom};
+use super::schedule::{Schedule, longest_due};
 use crate::limits;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Handshakes;
@@ -57,9 +58,7 @@ struct Path {
     is_port_lasting: bool,
     /// The latest clients of different peers. Those that were answered come first.
     clients: Vec<Client>,
-    due: Nanos,
-    /// The number of rounds since the last answer, including the one in progress.
-    misses: u8,
+    schedule: Schedule,
     /// Whether the backend answers peers but no probes, whose silence then proves nothing.
     is_blind: bool,
     /// The time at which a search begins, or at which the one in progress sends its next probe.
@@ -73,7 +72,7 @@ struct Path {
 
 impl Path {
     const fn has_failed(&self) -> bool {
-        self.misses > limits::TARGET_PROBE_MISSES && self.is_port_lasting && !self.is_blind
+        self.schedule.has_failed() && self.is_port_lasting && !self.is_blind
     }
 
     fn note_client(&mut self, client: Client) {
@@ -129,8 +128,7 @@ impl Prober {
             destination,
             is_port_lasting: is_listed,
             clients: Vec::new(),
-            due: now,
-            misses: 0,
+            schedule: Schedule::new(now),
             is_blind: false,
             next_sizing: now,
             sized_until: now,
@@ -139,18 +137,18 @@ impl Prober {
         });
         path.note_client(Client { address, peer, was_answered, seen: now });
         if was_answered {
-            path.is_blind |= path.misses > 2;
-            path.misses = path.misses.min(1);
+            path.is_blind |= path.schedule.misses > 2;
+            path.schedule.misses = path.schedule.misses.min(1);
             if is_listed || !path.is_port_lasting {
                 (path.destination, path.is_port_lasting) = (destination, is_listed);
             }
             // A peer's own connection has tested the path.
-            if path.misses == 0 && now < path.next_sizing {
-                path.due = now.plus_ms(limits::TARGET_PROBE_MS);
+            if path.schedule.misses == 0 && now < path.next_sizing {
+                path.schedule.rest(now);
             }
             self.inherited.remove(&id.0);
-        } else if path.misses == 0 {
-            path.due = path.due.min(now.plus_ms(limits::TARGET_PROBE_RETRY_MS));
+        } else if path.schedule.misses == 0 {
+            path.schedule.due = path.schedule.due.min(now.plus_ms(limits::TARGET_PROBE_RETRY_MS));
         }
     }
 
@@ -169,13 +167,13 @@ impl Prober {
         let is_inherited = now < self.inherited_until;
         self.inherited.retain(|id, it| is_inherited && target_of(*id, it.destination).is_some());
 
-        let is_due = |it: &Path| it.due <= now || it.sizing.is_some() && it.next_sizing <= now;
+        let is_due =
+            |it: &Path| it.schedule.due <= now || it.sizing.is_some() && it.next_sizing <= now;
         let due = self.paths.iter().filter(|(_, it)| is_due(it));
-        let mut due: Vec<_> = due.map(|(id, it)| (it.due, *id)).collect();
-        due.sort_unstable();
+        let due = longest_due(due.map(|(id, it)| (it.schedule.due, *id)));
 
         let mut probes = Vec::new();
-        for (_, id) in due.into_iter().take(limits::TARGET_PROBES_PER_ROUND) {
+        for id in due {
             let Some(path) = self.paths.get_mut(&id) else { continue };
             let (backend, destination) = (id.0, path.destination);
             let Some(target) = target_of(backend, destination) else {
@@ -202,8 +200,9 @@ impl Prober {
                 destination,
                 size,
             };
-            if now < path.due {
-                let size = path.sizing.as_ref().filter(|_| path.misses == 0).map(Sizing::size);
+            if now < path.schedule.due {
+                let size =
+                    path.sizing.as_ref().filter(|_| path.schedule.misses == 0).map(Sizing::size);
                 probes.extend(path.clients.first().zip(size).map(|(it, size)| probe(it, size)));
                 path.is_size_answered = size.map(|_| false);
                 if size.is_some() && now < path.sized_until {
@@ -218,18 +217,14 @@ impl Prober {
                     && has_tunnel(it.address, destination)
             };
             if !path.clients.iter().any(is_present) {
-                (path.due, path.misses, path.sizing) =
-                    (now.plus_ms(limits::TARGET_PROBE_MS), 0, None);
+                path.schedule.rest(now);
+                path.sizing = None;
                 continue;
             }
 
-            let count = if path.misses == 0 { 1 } else { path.clients.len() };
+            let count = if path.schedule.misses == 0 { 1 } else { path.clients.len() };
             probes.extend(path.clients.iter().take(count).map(|it| probe(it, 0)));
-            path.misses = path.misses.saturating_add(1);
-            let is_settled = path.is_blind || path.misses > limits::TARGET_PROBE_MISSES;
-            let pause_ms =
-                if is_settled { limits::TARGET_PROBE_MS } else { limits::TARGET_PROBE_RETRY_MS };
-            path.due = now.plus_ms(pause_ms);
+            path.schedule.count_round(now, !path.is_blind);
         }
         probes
     }
@@ -261,7 +256,8 @@ impl Prober {
     /// Forgets that a probe was due, because it could not be sent.
     pub(super) fn skip(&mut self, now: Nanos, probe: &Probe) {
         if let Some(path) = self.paths.get_mut(&(probe.backend, probe.destination.ip())) {
-            (path.due, path.misses, path.sizing) = (now.plus_ms(limits::TARGET_PROBE_MS), 0, None);
+            path.schedule.rest(now);
+            path.sizing = None;
         }
     }
 
@@ -282,9 +278,9 @@ impl Prober {
             return Some(probe);
         }
 
-        (path.misses, path.is_blind) = (0, false);
+        path.schedule.rest(now);
+        path.is_blind = false;
         path.is_port_lasting |= probe.destination == path.destination;
-        path.due = now.plus_ms(limits::TARGET_PROBE_MS);
         if let Some(client) = path.clients.iter().find(|it| it.address == probe.client) {
             path.note_client(Client { was_answered: true, seen: now, ..*client });
         }
