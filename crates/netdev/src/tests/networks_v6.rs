@@ -32,6 +32,11 @@ impl TwoNics {
     fn opened() -> Self {
         let mut machine = Self::new();
         machine.review(true);
+        if must_be_router() {
+            assert_eq!(machine.site.keeper.unreached_by_ipv6(), ["eth1"]);
+            sh("echo 1 > /proc/sys/net/ipv6/conf/all/forwarding");
+            machine.review(true);
+        }
         machine.visit();
         machine
     }
@@ -75,6 +80,11 @@ impl TwoNics {
     }
 }
 
+/// Returns whether the kernel is older than Linux 6.17, and so forwards IPv6 only for everybody.
+fn must_be_router() -> bool {
+    !fs::exists("/proc/sys/net/ipv6/conf/all/force_forwarding").unwrap()
+}
+
 fn server_has_route_to_router() -> bool {
     sh("ip route get 2001:db8:9::9 from fd14::3 iif eth1 || true").contains("via 2001:db8::1")
 }
@@ -85,16 +95,18 @@ fn ipv6_peer_reaches_a_second_nic_whose_hosts_gain_no_route() {
     assert_eq!(machine.hop_to_server(), Some(NextHop::Kernel));
     assert!(machine.site.keeper.unreached_by_ipv6().is_empty());
     assert_eq!(machine.request(4_000), Some(SECOND));
-    assert_eq!(sh("cat /proc/sys/net/ipv6/conf/*/forwarding | sort -u"), "0\n", "still a host");
+    let is_router = must_be_router();
+    let switches = sh("cat /proc/sys/net/ipv6/conf/*/forwarding");
+    assert_eq!(switches.contains('1'), is_router, "only the operator makes a router");
 
     let later = Instant::now() + host_link::HOST_LIFETIME;
     machine.site.keeper.host.as_ref().unwrap().routes().expire(later, &[]);
     assert!(sh("ip -6 route show table 846").contains("fd77::1"), "an idle flow keeps its route");
     assert!(machine.reply(SECOND, 4_000));
-    assert!(!machine.reply(USER, 4_001));
+    assert_eq!(machine.reply(USER, 4_001), is_router);
 
     sh("nft flush ruleset");
-    assert!(!server_has_route_to_router());
+    assert_eq!(server_has_route_to_router(), is_router);
     assert!(sh("ip route get fd14::2 from fd14::3 iif eth1").starts_with("local"));
     machine.review(true);
     assert_eq!(machine.request(4_002), Some(SECOND));
@@ -106,25 +118,32 @@ fn ipv6_peer_reaches_a_second_nic_whose_hosts_gain_no_route() {
 #[test]
 fn ipv6_forwarding_ends_with_the_option_with_the_daemon_and_on_request() {
     let expect_untouched = || {
-        assert_eq!(sh("cat /proc/sys/net/ipv6/conf/eth1/force_forwarding"), "0\n");
+        let forced = fs::read_to_string("/proc/sys/net/ipv6/conf/eth1/force_forwarding");
+        assert_eq!(forced.ok().as_deref(), (!must_be_router()).then_some("0\n"));
         assert!(!sh("ip -6 rule; nft list ruleset").contains("eth1"));
     };
+    let has_table = || sh("nft list tables").contains("ip6 holdfast");
     let mut machine = TwoNics::opened();
+    assert!(has_table());
     machine.review(false);
     expect_untouched();
+    assert!(!has_table());
     assert_eq!(machine.hop_to_server(), None);
 
     machine.review(true);
     machine.site.set_peers(Peers { reach_networks: true, ..claims().peers });
     expect_untouched();
+    assert!(!has_table());
 
     machine.review(true);
     remove_peer_routes().unwrap();
     expect_untouched();
+    assert!(!has_table());
 
     machine.review(true);
     drop(machine.site);
     expect_untouched();
+    assert!(has_table(), "open flows survive a restart");
 }
 
 #[test]
