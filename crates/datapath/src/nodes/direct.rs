@@ -11,10 +11,14 @@
 //! A frame that is taken out never returns to the tunnels' nodes, so it cannot be marked, routed or
 //! encrypted. On an address that the gateway also uses itself, such as the floating address, whatever
 //! is not for direct clients stays in the burst, and meets the same checks as without them.
+//!
+//! The time of a packet goes mostly to cache misses. Each step therefore runs for the whole burst, and
+//! prefetches what the next one reads. No verdict depends on a prefetch.
 
 use crate::control::direct::{Admitted, DirectAddress};
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
+use crate::nat::DirectNat;
 use crate::nodes::classify::{checked_packet, echo};
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, packet_in};
@@ -76,6 +80,15 @@ pub(super) struct DirectFlow<K> {
     pub(super) nat: Option<Ipv4Addr>,
 }
 
+impl<K: Inner> DirectFlow<K> {
+    /// Returns the mappings of the flow's service and the flow's key, if NAT may apply to the flow.
+    #[inline(always)]
+    pub(super) fn translation(mut self, tables: &Tables) -> Option<(&DirectNat, PackedFlow)> {
+        let key = *self.key.as_v4()?;
+        Some((tables.nat.direct(self.nat?)?, key))
+    }
+}
+
 /// The neighbour that gets a frame.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Hop {
@@ -99,8 +112,11 @@ enum Purpose<K> {
 /// A packet's purpose with its length and its TTL or hop limit, or `None` if it stays in its burst.
 type Classified<K> = Result<Option<(Purpose<K>, u16, u8)>, DropReason>;
 
-/// The admitted segments of a burst, whose flow table entries are being prefetched.
-type Segments<B, K> = ArrayVec<(DirectFrame<B>, DirectFlow<K>), BURST>;
+/// The admitted segments of a burst.
+pub(super) type Segments<B, K> = ArrayVec<(DirectFrame<B>, DirectFlow<K>), BURST>;
+
+/// The targets' packets in a burst, each with the NAT address to which it was sent.
+pub(super) type Replies<B> = ArrayVec<(DirectFrame<B>, Ipv4Addr), BURST>;
 
 impl<P: Port> Nodes<P> {
     /// Handles the frames in `burst` that are for the addresses of direct clients. The others stay,
@@ -112,6 +128,9 @@ impl<P: Port> Nodes<P> {
         side: Side,
         burst: &mut ArrayVec<P::Buf, BURST>,
     ) {
+        self.prefetch_direct_flows(context.tables, burst);
+
+        let mut replies = Replies::<P::Buf>::new();
         let mut v4 = Segments::<P::Buf, PackedFlow>::new();
         let mut v6 = Segments::<P::Buf, PackedFlowV6>::new();
         for mut buf in burst.take() {
@@ -119,8 +138,12 @@ impl<P: Port> Nodes<P> {
             let link = ethernet::View::parse(buf.bytes()).ok();
             let link = link.filter(|it| context.tables.receives(side, it.destination()));
             let stays = match link.map(|it| it.ether_type()) {
-                Some(ethernet::TYPE_IPV4) => self.take_frame(context, side, buf, &mut v4),
-                Some(ethernet::TYPE_IPV6) => self.take_frame(context, side, buf, &mut v6),
+                Some(ethernet::TYPE_IPV4) => {
+                    self.take_frame(context, side, buf, &mut v4, &mut replies)
+                }
+                Some(ethernet::TYPE_IPV6) => {
+                    self.take_frame(context, side, buf, &mut v6, &mut replies)
+                }
                 _ => Some(buf),
             };
             if let Some(buf) = stays {
@@ -128,6 +151,9 @@ impl<P: Port> Nodes<P> {
             }
         }
 
+        if !replies.is_empty() {
+            self.deliver_nat_replies(context, &mut replies);
+        }
         if !v4.is_empty() {
             self.deliver_segments(context, &mut v4);
         }
@@ -136,7 +162,35 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Handles a frame or adds it to `segments`, or returns it if it does not concern direct clients.
+    /// Prefetches the admissions and the flow table entries of a burst's segments for service addresses.
+    #[inline(never)]
+    fn prefetch_direct_flows(&self, tables: &Tables, burst: &[P::Buf]) {
+        let mut v4 = ArrayVec::<u64, BURST>::new();
+        let mut v6 = ArrayVec::<u64, BURST>::new();
+        for buf in burst {
+            let packet = packet_in(buf);
+            match ethernet::View::parse(buf.bytes()).map(|it| it.ether_type()) {
+                Ok(ethernet::TYPE_IPV4) => v4.extend(hash_of_segment::<PackedFlow>(tables, packet)),
+                Ok(ethernet::TYPE_IPV6) => {
+                    v6.extend(hash_of_segment::<PackedFlowV6>(tables, packet))
+                }
+                _ => {}
+            }
+        }
+
+        // Prefetches overlap only in a loop that does nothing else.
+        for hash in &v4 {
+            self.v4.admissions.prefetch(*hash);
+            self.v4.flows.prefetch_set(*hash);
+        }
+        for hash in &v6 {
+            self.v6.admissions.prefetch(*hash);
+            self.v6.flows.prefetch_set(*hash);
+        }
+    }
+
+    /// Handles a frame or adds it to `segments` or `replies`, or returns it if it does not concern
+    /// direct clients.
     #[inline(always)]
     fn take_frame<K: Inner>(
         &mut self,
@@ -144,6 +198,7 @@ impl<P: Port> Nodes<P> {
         side: Side,
         mut buf: P::Buf,
         segments: &mut Segments<P::Buf, K>,
+        replies: &mut Replies<P::Buf>,
     ) -> Option<P::Buf> {
         let (purpose, len, hops) = match self.classify_direct::<K>(context, side, buf.bytes()) {
             Ok(Some(classified)) => classified,
@@ -164,14 +219,11 @@ impl<P: Port> Nodes<P> {
 
         let frame = DirectFrame { buf, side, len, hops };
         match purpose {
-            Purpose::Segment(flow) => {
-                K::parts(self).connections.flows.prefetch_set(flow.hash);
-                segments.push((frame, flow));
-            }
+            Purpose::Segment(flow) => segments.push((frame, flow)),
             Purpose::Error(flow) => self.deliver_error(context, frame, flow),
             Purpose::Ping => self.answer_ping::<K>(context, frame),
             Purpose::Reply(_) if self.punt_probe_answer::<K>(context, frame.buf.bytes()) => {}
-            Purpose::Reply(nat) => self.reply_by_nat(context, frame, nat),
+            Purpose::Reply(nat) => replies.push((frame, nat)),
         }
         None
     }
@@ -272,8 +324,7 @@ impl<P: Port> Nodes<P> {
     #[inline(always)]
     fn punt_probe_answer<K: Inner>(&mut self, context: &Context<'_>, frame: &[u8]) -> bool {
         let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
-        let port_at = K::Unpacked::HEADER_LEN + 2;
-        packet.get(port_at..port_at + 2) == Some(&PORT_IKE.to_be_bytes()[..])
+        destination_port_of::<K>(packet) == Some(PORT_IKE)
             && context.lease == LeaseState::Valid
             && is_probe_source(context.tables, destination_of::<K>(packet))
             && self.punt_target_answer(context, frame, |port| port == PORT_IKE)
@@ -322,6 +373,25 @@ impl<P: Port> Nodes<P> {
 #[inline(always)]
 pub(super) fn destination_of<K: Inner>(packet: &[u8]) -> IpAddr {
     K::address(K::destination_of(packet)).into()
+}
+
+/// Returns the bytes that are the destination port if the packet is a plain TCP segment.
+#[inline(always)]
+pub(super) fn destination_port_of<K: Inner>(packet: &[u8]) -> Option<u16> {
+    let port_at = K::Unpacked::HEADER_LEN + size_of::<u16>();
+    packet.get(port_at..)?.first_chunk().copied().map(u16::from_be_bytes)
+}
+
+/// Returns the flow table's hash of a packet, if it is a plain TCP segment for a service address.
+#[inline(always)]
+fn hash_of_segment<K: Inner>(tables: &Tables, packet: &[u8]) -> Option<u64> {
+    if K::plain_protocol(packet) != Some(PROTOCOL_TCP)
+        || tables.direct.purpose_of(destination_of::<K>(packet)) != Some(DirectAddress::Service)
+    {
+        return None;
+    }
+    let (flow, ..) = K::parse_plain(packet)?;
+    Some(flow.quick_hash(tables.flow_seed))
 }
 
 /// Classifies a packet for a NAT address that is not a plain TCP segment.

@@ -7,16 +7,17 @@ use crate::control::handover::is_member_mac;
 use crate::control::services::Chosen;
 use crate::control::tables::{Keeps, Tables};
 use crate::nat::{DirectLink, DirectMapping, DirectRefusal};
-use crate::nodes::direct::{DirectFlow, DirectFrame, Hop};
+use crate::nodes::direct::{DirectFlow, DirectFrame, Hop, Replies, destination_port_of};
 use crate::nodes::direct_return::{has_nat, hop_to};
 use crate::nodes::inner::Inner;
 use crate::nodes::io::Io;
 use crate::nodes::too_big::clamp;
 use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
+use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv4::PROTOCOL_TCP;
-use holdfast_packet::{Flow, FlowKey, MacAddr, PackedFlow, Port, Side, tcp};
+use holdfast_packet::{BURST, Flow, FlowKey, MacAddr, PackedFlow, Port, Side, tcp};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 /// The number of entries in [`NatHops`].
@@ -33,8 +34,8 @@ pub(crate) struct NatHops(Box<[Option<Entry>]>);
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// The service's address and port, the target's address, and the version of the lookup tables.
-    key: (Ipv4Addr, u16, Ipv4Addr, u32),
+    /// The service's address and port, the target's address, and the version of the deliveries.
+    key: (Ipv4Addr, u16, Ipv4Addr, u64),
     hop: NatHop,
 }
 
@@ -51,7 +52,7 @@ impl NatHops {
         flow: FlowKey,
         target: Ipv4Addr,
     ) -> NatHop {
-        let key = (flow.dst, flow.dst_port, target, tables.versions.of_everything());
+        let key = (flow.dst, flow.dst_port, target, tables.versions.of_deliveries());
         let mixed = target.to_bits() ^ flow.dst.to_bits() << 16 ^ u32::from(flow.dst_port) << 8;
         let at = (mixed.wrapping_mul(MULTIPLIER) >> (u32::BITS - HOPS.ilog2())) as usize;
         if let Some(Some(entry)) = self.0.get(at)
@@ -102,13 +103,11 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         frame: DirectFrame<P::Buf>,
-        mut flow: DirectFlow<K>,
+        flow: DirectFlow<K>,
     ) -> Option<DirectFrame<P::Buf>> {
         let tables = context.tables;
-        let nat = flow.nat.and_then(|address| tables.nat.direct(address));
-        let (Some(nat), Some(key)) = (nat, flow.key.as_v4().map(|it| it.key())) else {
-            return Some(frame);
-        };
+        let Some((nat, key)) = flow.translation(tables) else { return Some(frame) };
+        let key = key.key();
 
         let is_tcp = K::plain_protocol(frame.packet()) == Some(PROTOCOL_TCP);
         let arrival = Arrival { flow: Flow::V4(key), opens: is_tcp && tcp::is_syn(frame.packet()) };
@@ -196,9 +195,33 @@ impl<P: Port> Nodes<P> {
         context.drop_packet(DropReason::NoTarget);
     }
 
-    /// Sends a target's packet for the NAT address `nat` to the client of its mapping.
+    /// Sends each of the targets' packets to its client, and leaves `replies` empty.
     #[inline(never)]
-    pub(super) fn reply_by_nat(
+    pub(super) fn deliver_nat_replies(
+        &mut self,
+        context: &Context<'_>,
+        replies: &mut Replies<P::Buf>,
+    ) {
+        let tables = context.tables;
+        let ports = replies.iter().filter_map(|(frame, nat)| {
+            tables.nat.direct(*nat).zip(destination_port_of::<PackedFlow>(frame.packet()))
+        });
+        let ports: ArrayVec<_, BURST> = ports.collect();
+        ports.iter().for_each(|(nat, port)| nat.prefetch_port(*port));
+
+        let hashes =
+            ports.iter().map(|(nat, port)| nat.flow_at(*port).quick_hash(tables.flow_seed));
+        let hashes: ArrayVec<u64, BURST> = hashes.collect();
+        hashes.iter().for_each(|hash| self.v4.admissions.prefetch(*hash));
+
+        for (frame, nat) in replies.drain(..) {
+            self.reply_by_nat(context, frame, nat);
+        }
+    }
+
+    /// Sends a target's packet for the NAT address `nat` to the client of its mapping.
+    #[inline]
+    fn reply_by_nat(
         &mut self,
         context: &Context<'_>,
         mut frame: DirectFrame<P::Buf>,

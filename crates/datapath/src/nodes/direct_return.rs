@@ -7,17 +7,17 @@
 use crate::control::counters::Metric;
 use crate::control::services::Chosen;
 use crate::control::tables::{Keeps, TargetDelivery, TargetEntry};
+use crate::nat::DirectNat;
 use crate::nodes::balance::role_of;
-use crate::nodes::direct::{DirectFlow, DirectFrame, Hop};
+use crate::nodes::direct::{DirectFlow, DirectFrame, Hop, Segments};
 use crate::nodes::inner::{Connections, Inner};
 use crate::nodes::io::Io;
-use crate::state::flows::{Closed, Inserted, Role, Syn, TargetNumber};
+use crate::state::flows::{Closed, FlowTable, Inserted, Role, Syn, TargetNumber};
 use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
-use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv4::PROTOCOL_TCP;
-use holdfast_packet::{BURST, Port, Side};
+use holdfast_packet::{Port, Side};
 
 /// The record of a client's FIN. The target's FIN goes past the gateway and is assumed, so the flow
 /// ends once the client has been quiet for a while. A download that goes on still causes ACKs.
@@ -46,8 +46,16 @@ impl<P: Port> Nodes<P> {
     pub(super) fn deliver_segments<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        segments: &mut ArrayVec<(DirectFrame<P::Buf>, DirectFlow<K>), BURST>,
+        segments: &mut Segments<P::Buf, K>,
     ) {
+        if FlowTable::<K>::NEEDS_TWO_STEPS {
+            let flows = &K::parts(self).connections.flows;
+            segments.iter().for_each(|(_, flow)| flows.prefetch_flow(flow.hash));
+        }
+        DirectNat::prefetch_requests(
+            segments.iter().filter_map(|(_, flow)| flow.translation(context.tables)),
+        );
+
         self.refresh_rewrites::<K>(context.tables);
         for (frame, flow) in segments.drain(..) {
             let Connections { flows, rewrites, .. } = K::parts(self).connections;

@@ -282,6 +282,19 @@ fn narrowing_direct_from_stops_an_open_connection_with_its_next_packet() {
 }
 
 #[test]
+fn withdrawn_clients_stay_out_when_an_admitted_flow_renews_their_cache_set() {
+    let (mut bench, acks) = (serving(), crowd(2_000, ACK));
+    assert_eq!(send_all(&mut bench, Side::Outside, CLIENT_MAC, &acks).len(), 2_000);
+
+    // The 200 clients that keep their admission send first.
+    admit(&mut bench, "203.0.0.0/24");
+    for round in 1..=2 {
+        assert_eq!(send_all(&mut bench, Side::Outside, CLIENT_MAC, &acks).len(), 200);
+        assert_eq!(bench.dropped(DropReason::DirectSource), round * 1_800);
+    }
+}
+
+#[test]
 fn sources_of_peers_and_of_the_cluster_are_never_direct_clients() {
     let mut bench = serving();
     let connected = flow("10.77.0.10:4000", FLOATING);
@@ -626,6 +639,26 @@ fn nat_replies_return_to_the_clients_link_only_while_the_client_is_admitted() {
         assert!(answer(&mut bench, &segment(translated.reversed(), ACK)).is_empty());
         assert_eq!(bench.dropped(DropReason::DirectSource), 1);
     }
+}
+
+#[test]
+fn burst_of_nat_segments_keeps_its_order_and_reaches_the_targets_new_mac_address() {
+    let mut bench = translating();
+    let clients = [OFFICE, "192.0.2.51:4000", ROUTED].map(|from| flow(from, WEB));
+    let translated = clients.map(|flow| connect_by_nat(&mut bench, Side::Inside, flow));
+
+    let replies = translated.map(|it| segment(it.reversed(), ACK));
+    let returned = |it: Flow| (Side::Inside, CLIENT_MAC, after_a_hop(&segment(it.reversed(), ACK)));
+    assert_eq!(send_all(&mut bench, Side::Inside, target_mac(1), &replies), clients.map(returned));
+
+    bench.tables.targets.by_id.get_mut(&1).unwrap().mac = Some(target_mac(9));
+    bench.publish();
+    let requests = clients.map(|it| segment(it, ACK));
+    let delivered = |it: Flow| (Side::Inside, target_mac(9), after_a_hop(&segment(it, ACK)));
+    assert_eq!(
+        send_all(&mut bench, Side::Inside, CLIENT_MAC, &requests),
+        translated.map(delivered)
+    );
 }
 
 #[test]

@@ -4,10 +4,12 @@ use super::state::{Stage, State};
 use super::{DirectLink, DirectMapping, DirectNat, Entry, FIRST_PORT, Found, mac_bits};
 use crate::control::mutation::{Mutation, mutated};
 use crate::nat::mapping::Endpoint;
+use arrayvec::ArrayVec;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::napt::{self, End, Message, Plain};
 use holdfast_packet::tcp::{self, EmptySegment, FLAG_ACK, FLAG_FIN, FLAG_RST, FLAG_SYN};
-use holdfast_packet::{Flow, Nanos, icmp, ipv4};
+use holdfast_packet::{BURST, Flow, Nanos, PackedFlow, icmp, ipv4};
 use std::net::SocketAddrV4;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -120,6 +122,37 @@ fn quoted_sequence(packet: &[u8]) -> Option<u32> {
 }
 
 impl DirectNat {
+    /// Prefetches the mappings of a burst's flows from clients, each given with its NAT address. The
+    /// index is fetched for all flows before it is read, so that their cache misses overlap.
+    #[inline]
+    pub(crate) fn prefetch_requests<'a>(flows: impl Iterator<Item = (&'a Self, PackedFlow)>) {
+        let searches = flows.take(BURST).map(|(nat, flow)| {
+            let (client, service) = Endpoint::both(flow);
+            (nat, nat.hash(client, service))
+        });
+        let searches: ArrayVec<_, BURST> = searches.collect();
+
+        searches.iter().for_each(|(nat, hash)| nat.index.prefetch(*hash));
+        for (nat, hash) in &searches {
+            if let Some(port) = nat.index.candidates(*hash).next() {
+                nat.prefetch_port(port);
+            }
+        }
+    }
+
+    /// Prefetches the mapping of a port.
+    #[inline(always)]
+    pub(crate) fn prefetch_port(&self, port: u16) {
+        prefetch_near(&self.slots[usize::from(port)], 1);
+    }
+
+    /// Returns the client's flow in the mapping of a port. The port may be free, so the result
+    /// serves only for prefetching.
+    #[inline(always)]
+    pub(crate) fn flow_at(&self, port: u16) -> PackedFlow {
+        self.port(port).flow()
+    }
+
     /// Records an admitted packet from a client, and returns its mapping. `choose` is called for the
     /// first SYN of a connection, and returns its server.
     #[inline]
