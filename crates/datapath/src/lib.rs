@@ -104,7 +104,7 @@ pub use control::command::{
     Allowance, Refused, Resumed, Retired, SaInfo, WorkerCommand, WorkerEvent,
 };
 pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
-pub use control::direct::{DirectService, DirectTable};
+pub use control::direct::{DirectService, DirectTable, PeerSources};
 pub use control::events::{EventReceiver, EventSender, event_rings};
 pub use control::explain::Explanation;
 pub use control::handoff::{HANDOFF_RING, Handoff, WORKERS_MAX, handoff_budget};

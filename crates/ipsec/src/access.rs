@@ -272,8 +272,7 @@ pub fn is_site((range, width): &RankedRange) -> bool {
 
 /// Returns whether a remote network is at least a /8 or a whole block of private addresses. As a BGP
 /// filter, it does not say which addresses are the partner's.
-#[must_use]
-pub fn is_whole_block((range, width): &RankedRange) -> bool {
+fn is_whole_block((range, width): &RankedRange) -> bool {
     let host_bits = match range.first() {
         IpAddr::V4(address) => match address.octets() {
             [172, 16..=31, ..] => 20,
@@ -283,6 +282,14 @@ pub fn is_whole_block((range, width): &RankedRange) -> bool {
         IpAddr::V6(_) => 120,
     };
     *width >= (1 << host_bits) - 1
+}
+
+/// Returns whether a remote range of a tunnel belongs to the peers even while the tunnel is down.
+/// `learns_routes` says whether the connection has BGP.
+#[must_use]
+pub fn is_always_claimed(range: &RankedRange, learns_routes: bool) -> bool {
+    let is_only_filter = learns_routes && is_whole_block(range);
+    is_site(range) && !is_only_filter
 }
 
 /// The options of an IKE connection that decide how its packets are routed.
@@ -341,8 +348,8 @@ impl ConnectionRules {
 
     /// Returns the remote ranges that belong to the peers even while no tunnel is up.
     fn claimed_runs(&self) -> impl Iterator<Item = RankedRange> {
-        let is_only_filter = |run: &RankedRange| self.options.learns_routes && is_whole_block(run);
-        self.selectors.remote_runs().filter(move |run| is_site(run) && !is_only_filter(run))
+        let learns_routes = self.options.learns_routes;
+        self.selectors.remote_runs().filter(move |run| is_always_claimed(run, learns_routes))
     }
 }
 

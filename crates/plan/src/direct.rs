@@ -6,7 +6,7 @@
 use holdfast_api::{Finding, FindingCode, Severity, quoted};
 use holdfast_config::Traffic;
 use holdfast_config::edit::setting_name;
-use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange, is_site, is_whole_block};
+use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange, is_always_claimed, is_site};
 use holdfast_member::{Connection, ServiceConfig, summarized};
 use holdfast_options::daemon::service::SECTION;
 use std::collections::BTreeMap;
@@ -67,8 +67,7 @@ enum Claim {
 
 impl Claim {
     fn of(connection: &Connection, range: &RankedRange) -> Self {
-        let is_filter = connection.bgp().is_some() && is_whole_block(range);
-        if is_site(range) && !is_filter && !connection.transport {
+        if !connection.transport && is_always_claimed(range, connection.bgp().is_some()) {
             Self::Always
         } else {
             Self::WhileUsed

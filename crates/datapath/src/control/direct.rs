@@ -3,13 +3,15 @@
 //! A server that sees the client's address cannot tell a direct client from a peer in any other way.
 //! No address that a peer may have is therefore admitted, whatever a service lists (invariant 12).
 
+use crate::control::access::AccessTable;
 use crate::control::host::LearnedAddresses;
+use crate::control::route_table::RouteTable;
 use crate::control::routes::is_forwarded;
 use crate::control::services::Chosen;
-use crate::control::tables::Tables;
+use crate::control::tables::{SaRef, Tables};
 use crate::nodes::link::is_bgp;
 use crate::state::placement::Arrival;
-use holdfast_ipsec::{AddressRange, DropReason, ServiceId};
+use holdfast_ipsec::{AddressRange, DropReason, ServiceId, Spd};
 use holdfast_packet::Flow;
 use holdfast_packet::ipv4::PROTOCOL_TCP;
 use holdfast_packet::udp::PORT_IKE;
@@ -128,6 +130,41 @@ pub(crate) struct Admitted {
     pub(crate) nat: Option<Ipv4Addr>,
 }
 
+/// The tables that decide which sources belong to peers. The workers and the controller both have them.
+#[derive(Debug, Clone, Copy)]
+pub struct PeerSources<'a> {
+    /// The configured pools and remote ranges.
+    pub access: &'a AccessTable,
+    /// The security policies.
+    pub spd: &'a Spd<SaRef>,
+    /// The routes into route-based tunnels.
+    pub routes: &'a RouteTable,
+    /// The addresses that sites have announced with BGP.
+    pub learned: &'a LearnedAddresses,
+}
+
+impl PeerSources<'_> {
+    /// Returns whether a peer could send `flow`. `is_behind_tunnel` is asked about a source in a remote
+    /// range; see [`InsideRoutes::leaves_to_tunnel`](crate::InsideRoutes::leaves_to_tunnel).
+    ///
+    /// A remote range that stands for "anywhere" counts only while an SA or a route covers the source.
+    /// Until then no peer's packet can have that source, and no server can take such a range as proof of
+    /// a peer. Blocking the range for good would shut out every client. SAs and routes are in the log,
+    /// so every member reaches the same verdict (invariant 7).
+    #[must_use]
+    pub fn include(&self, flow: &Flow, is_behind_tunnel: impl FnOnce(IpAddr) -> bool) -> bool {
+        let (source, book) = (flow.addresses().0, self.access.book());
+        if book.is_in_remote_range(source) && !is_behind_tunnel(source) {
+            // The range is wider than the local network in which the source lies.
+            return false;
+        }
+
+        book.is_claimed(source)
+            || self.learned.contains(source)
+            || self.access.policy(self.spd, self.routes, &flow.reversed()).is_some()
+    }
+}
+
 impl Tables {
     /// Decides whether the clear packets of `flow` may reach a service.
     #[inline(never)]
@@ -166,21 +203,10 @@ impl Tables {
     }
 
     /// Returns whether a peer could send `flow`.
-    ///
-    /// A remote range that stands for "anywhere" counts only while an SA or a route covers the source.
-    /// Until then no peer's packet can have that source, and no server can take such a range as proof of
-    /// a peer. Blocking the range for good would shut out every client. SAs and routes are in the log,
-    /// so every member reaches the same verdict (invariant 7).
     pub(crate) fn is_from_peers_address(&self, flow: &Flow) -> bool {
-        let (source, book) = (flow.addresses().0, self.access.book());
-        if book.is_in_remote_range(source) && !self.is_behind_tunnel(source) {
-            // The range is wider than the local network in which the source lies.
-            return false;
-        }
-
-        book.is_claimed(source)
-            || self.inside_routes.learned.contains(source)
-            || self.policy(&flow.reversed()).is_some()
+        let Self { access, spd, routes, inside_routes, .. } = self;
+        let sources = PeerSources { access, spd, routes, learned: &inside_routes.learned };
+        sources.include(flow, |source| self.is_behind_tunnel(source))
     }
 
     fn is_of_cluster(&self, address: IpAddr) -> bool {

@@ -4,7 +4,7 @@
 use crate::control::address_set::AddressSet;
 use crate::control::host::LearnedAddresses;
 use crate::control::tables::{Prefix, Tables};
-use holdfast_ipsec::DropReason;
+use holdfast_ipsec::{DropReason, RuleBook};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::{Flow, MacAddr, Side, route};
 use std::collections::BTreeMap;
@@ -90,6 +90,13 @@ impl InsideRoutes {
         let networks =
             if address.is_ipv4() { self.hosts.as_slice() } else { self.hosts_v6.as_slice() };
         networks.iter().find(|it| it.contains(address))
+    }
+
+    /// Returns whether `address` is in a remote range of `book`, and in no narrower local network.
+    #[must_use]
+    pub fn leaves_to_tunnel(&self, book: &RuleBook, address: IpAddr) -> bool {
+        let Some(width) = book.peer_width(address) else { return false };
+        self.network_of(address).is_none_or(|it| it.span() >= width)
     }
 
     /// Returns the default router for `destination`.
@@ -256,10 +263,8 @@ impl Tables {
 
     /// Returns whether `address` lies behind a tunnel, whether that is up or not.
     pub(crate) fn is_behind_tunnel(&self, address: IpAddr) -> bool {
-        let Some(width) = self.access.book().peer_width(address) else { return false };
-        let is_inside = self.inside_routes.network_of(address).is_some_and(|it| it.span() < width);
-        is_forwarded(address)
-            && !is_inside
+        self.inside_routes.leaves_to_tunnel(self.access.book(), address)
+            && is_forwarded(address)
             && !self.serves(address)
             && !self.is_own(address)
             && !matches!(address, IpAddr::V4(address) if self.nat.has_address(address))

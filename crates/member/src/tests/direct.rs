@@ -4,15 +4,15 @@ use super::probes::Lan;
 use super::service_commands::service;
 use crate::testing::COMMON;
 use crate::{
-    Delivery, DirectConfig, Input, OperatorReply, OperatorRequest, Output, ServiceConfig,
-    TargetConfig, Traffic,
+    Connection, Delivery, DirectConfig, Input, OperatorReply, OperatorRequest, Output,
+    ServiceConfig, TargetConfig, Traffic,
 };
 use holdfast_api::{
     ExplainRequest, FlowListRequest, RequestKind, ResponseKind, ServiceListRequest,
 };
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{AddressesV6, Explanation, FlowInfo, Prefix, WorkerCommand, WorkerEvent};
-use holdfast_ipsec::{DropReason, ServiceId};
+use holdfast_ipsec::{DropReason, ServiceId, TrafficSelector};
 use holdfast_packet::{Flow, FlowKey, Side, arp, ipv4, ipv6, mld, ndp};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -228,6 +228,20 @@ fn only_an_admitted_flow_from_outside_the_pools_counts_as_direct() {
         lan.member.tables.is_direct(&lan.member.cx.config, &flow_from(source, port))
     };
     assert_eq!(flows.map(is_direct), [true, false, false, false]);
+}
+
+#[test]
+fn flow_from_a_local_network_within_a_sites_range_counts_as_direct() {
+    let lan = Lan::new(|traffic| {
+        add_service(traffic, Delivery::Clear, &[SPARE.into()]);
+        let mut site = Connection::new("site", b"key"[..].into());
+        site.local_ts = vec![TrafficSelector::prefix([10, 0, 1, 0].into(), 24)];
+        site.remote_ts = vec![TrafficSelector::prefix([10, 0, 0, 0].into(), 16)];
+        traffic.ike.connections.push(site);
+    });
+    let is_direct =
+        |source| lan.member.tables.is_direct(&lan.member.cx.config, &flow_from(source, 80));
+    assert_eq!([CLIENT, [10, 0, 2, 50].into()].map(is_direct), [true, false]);
 }
 
 #[test]

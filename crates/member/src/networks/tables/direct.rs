@@ -6,7 +6,7 @@
 
 use super::TablesKeeper;
 use crate::config::{MemberConfig, ServiceConfig};
-use holdfast_datapath::{AddressSet, DirectService, DirectTable};
+use holdfast_datapath::{AddressSet, DirectService, DirectTable, PeerSources};
 use holdfast_ipsec::AddressRange;
 use holdfast_packet::{Flow, Side, ipv4};
 use ipnet::IpNet;
@@ -70,7 +70,21 @@ impl TablesKeeper {
 
         flow.protocol() == ipv4::PROTOCOL_TCP
             && direct.is_some_and(|it| it.from.iter().any(|prefix| prefix.contains(source)))
-            && !self.configured.rules.is_claimed(source)
-            && self.policy(&flow.reversed()).is_none()
+            && !self.is_from_peers_address(config, flow)
+    }
+
+    fn is_from_peers_address(&self, config: &MemberConfig, flow: &Flow) -> bool {
+        let sources = PeerSources {
+            access: self.access.table(),
+            spd: &self.policies,
+            routes: self.routing.table(),
+            learned: self.routing.learned(),
+        };
+        sources.include(flow, |source| {
+            config.traffic.as_ref().is_some_and(|traffic| {
+                let inside = traffic.inside_routes_at(self.level, &self.machine_routes);
+                inside.leaves_to_tunnel(sources.access.book(), source)
+            })
+        })
     }
 }
