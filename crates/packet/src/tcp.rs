@@ -28,6 +28,7 @@ impl<'a> View<'a> {
     /// # Errors
     /// Returns [`WireError::Truncated`] if `bytes` is shorter than the header, and
     /// [`WireError::BadLength`] if the data offset is less than 20 bytes.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, WireError> {
         if bytes.len() < HEADER_LEN {
             return Err(WireError::Truncated);
@@ -43,31 +44,37 @@ impl<'a> View<'a> {
     }
 
     /// Returns the TCP source port.
+    #[inline]
     pub fn source_port(&self) -> u16 {
         u16_at(self.0, 0)
     }
 
     /// Returns the TCP destination port.
+    #[inline]
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
     }
 
     /// Returns the sequence number.
+    #[inline]
     pub fn sequence(&self) -> u32 {
         u32_at(self.0, 4)
     }
 
     /// Returns the acknowledgement number.
+    #[inline]
     pub fn acknowledgement(&self) -> u32 {
         u32_at(self.0, 8)
     }
 
     /// Returns the flags byte: [`FLAG_FIN`], [`FLAG_SYN`] and so on.
+    #[inline]
     pub fn flags(&self) -> u8 {
         u8_at(self.0, 13)
     }
 
     /// Returns the TCP options, including padding.
+    #[inline]
     pub fn options(&self) -> &'a [u8] {
         let header_len = usize::from(u8_at(self.0, 12) >> 4) * 4;
         self.0.get(HEADER_LEN..header_len).unwrap_or_default()

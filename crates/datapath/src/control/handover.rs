@@ -374,6 +374,7 @@ fn forward_to_successor(
 }
 
 /// Returns whether `source` is the MAC address of another member's port.
+#[inline]
 pub(crate) fn is_member_mac(context: &Context<'_>, side: Side, source: MacAddr) -> bool {
     context.tables.members.iter().any(|hosts| hosts.on(side) == source)
 }

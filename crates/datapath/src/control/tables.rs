@@ -526,6 +526,7 @@ impl Tables {
 
     /// Returns whether this member, as the owner, accepts frames sent to the MAC address
     /// `mac_address`.
+    #[inline]
     pub fn receives(&self, side: Side, mac_address: MacAddr) -> bool {
         let is_other = |router: VirtualRouter| {
             mac_address == router.ports.on(side) || mac_address == router.v6

@@ -98,6 +98,74 @@ pub(crate) struct Hop {
     pub(crate) largest: usize,
 }
 
+/// What the headers of a packet show, before any state of its flow is read.
+#[derive(Debug, Clone, Copy)]
+enum Headers<K> {
+    /// A plain TCP segment for a service address, with its flow's hash in the flow table.
+    Request { key: K, hash: u64, len: u16, hops: u8 },
+    /// Any other packet for a service address.
+    UnusualRequest,
+    /// A plain TCP segment from the inside for a NAT address.
+    Reply { nat: Ipv4Addr, len: u16, hops: u8 },
+    /// Any other packet from the inside for this NAT address.
+    UnusualReply(Ipv4Addr),
+    /// A packet from the outside for a NAT address.
+    Misdirected,
+    /// A packet for an address that has no purpose for direct clients.
+    Unrelated,
+}
+
+impl<K: Inner> Headers<K> {
+    #[inline(always)]
+    fn of(tables: &Tables, side: Side, packet: &[u8]) -> Self {
+        let destination = destination_of::<K>(packet);
+        let Some(address) = tables.direct.purpose_of(destination) else { return Self::Unrelated };
+
+        let segment = K::parse_plain(packet).filter(|(flow, len, _)| {
+            flow.protocol() == PROTOCOL_TCP
+                && usize::from(*len) >= K::Unpacked::HEADER_LEN + tcp::HEADER_LEN
+        });
+        match (address, destination, segment) {
+            (DirectAddress::Service, _, Some((key, len, hops))) => {
+                Self::Request { key, hash: key.quick_hash(tables.flow_seed), len, hops }
+            }
+            (DirectAddress::Service, _, None) => Self::UnusualRequest,
+            (DirectAddress::Nat, IpAddr::V4(nat), Some((_, len, hops))) if side == Side::Inside => {
+                Self::Reply { nat, len, hops }
+            }
+            (DirectAddress::Nat, IpAddr::V4(nat), None) if side == Side::Inside => {
+                Self::UnusualReply(nat)
+            }
+            (DirectAddress::Nat, ..) => Self::Misdirected,
+        }
+    }
+}
+
+/// The content of a received frame.
+#[derive(Debug, Clone, Copy)]
+enum Content {
+    V4(Headers<PackedFlow>),
+    V6(Headers<PackedFlowV6>),
+    /// Another protocol, or a frame for another MAC address.
+    Other,
+}
+
+impl Content {
+    #[inline(always)]
+    fn of(tables: &Tables, side: Side, frame: &[u8]) -> Self {
+        let Ok(link) = ethernet::View::parse(frame) else { return Self::Other };
+        if !tables.receives(side, link.destination()) {
+            return Self::Other;
+        }
+
+        match link.ether_type() {
+            ethernet::TYPE_IPV4 => Self::V4(Headers::of(tables, side, link.payload())),
+            ethernet::TYPE_IPV6 => Self::V6(Headers::of(tables, side, link.payload())),
+            _ => Self::Other,
+        }
+    }
+}
+
 /// The meaning of a packet that is taken out of its burst.
 #[derive(Debug, Clone, Copy)]
 enum Purpose<K> {
@@ -128,23 +196,25 @@ impl<P: Port> Nodes<P> {
         side: Side,
         burst: &mut ArrayVec<P::Buf, BURST>,
     ) {
-        self.prefetch_direct_flows(context.tables, burst);
+        let mut contents = ArrayVec::<Content, BURST>::new();
+        for buf in burst.iter_mut() {
+            ethernet::drop_priority_tag(buf);
+            contents.push(Content::of(context.tables, side, buf.bytes()));
+        }
+        self.prefetch_direct_flows(&contents);
 
         let mut replies = Replies::<P::Buf>::new();
         let mut v4 = Segments::<P::Buf, PackedFlow>::new();
         let mut v6 = Segments::<P::Buf, PackedFlowV6>::new();
-        for mut buf in burst.take() {
-            ethernet::drop_priority_tag(&mut buf);
-            let link = ethernet::View::parse(buf.bytes()).ok();
-            let link = link.filter(|it| context.tables.receives(side, it.destination()));
-            let stays = match link.map(|it| it.ether_type()) {
-                Some(ethernet::TYPE_IPV4) => {
-                    self.take_frame(context, side, buf, &mut v4, &mut replies)
+        for (buf, content) in burst.take().into_iter().zip(&contents) {
+            let stays = match *content {
+                Content::V4(headers) => {
+                    self.take_frame(context, side, buf, headers, &mut v4, &mut replies)
                 }
-                Some(ethernet::TYPE_IPV6) => {
-                    self.take_frame(context, side, buf, &mut v6, &mut replies)
+                Content::V6(headers) => {
+                    self.take_frame(context, side, buf, headers, &mut v6, &mut replies)
                 }
-                _ => Some(buf),
+                Content::Other => Some(buf),
             };
             if let Some(buf) = stays {
                 burst.push(buf);
@@ -162,30 +232,22 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Prefetches the admissions and the flow table entries of a burst's segments for service addresses.
-    #[inline(never)]
-    fn prefetch_direct_flows(&self, tables: &Tables, burst: &[P::Buf]) {
-        let mut v4 = ArrayVec::<u64, BURST>::new();
-        let mut v6 = ArrayVec::<u64, BURST>::new();
-        for buf in burst {
-            let packet = packet_in(buf);
-            match ethernet::View::parse(buf.bytes()).map(|it| it.ether_type()) {
-                Ok(ethernet::TYPE_IPV4) => v4.extend(hash_of_segment::<PackedFlow>(tables, packet)),
-                Ok(ethernet::TYPE_IPV6) => {
-                    v6.extend(hash_of_segment::<PackedFlowV6>(tables, packet))
+    /// Prefetches the admissions and the flow table entries of a burst's requests. Prefetches overlap
+    /// only in a loop that does nothing else.
+    #[inline(always)]
+    fn prefetch_direct_flows(&self, contents: &[Content]) {
+        for content in contents {
+            match *content {
+                Content::V4(Headers::Request { hash, .. }) => {
+                    self.v4.admissions.prefetch(hash);
+                    self.v4.flows.prefetch_set(hash);
+                }
+                Content::V6(Headers::Request { hash, .. }) => {
+                    self.v6.admissions.prefetch(hash);
+                    self.v6.flows.prefetch_set(hash);
                 }
                 _ => {}
             }
-        }
-
-        // Prefetches overlap only in a loop that does nothing else.
-        for hash in &v4 {
-            self.v4.admissions.prefetch(*hash);
-            self.v4.flows.prefetch_set(*hash);
-        }
-        for hash in &v6 {
-            self.v6.admissions.prefetch(*hash);
-            self.v6.flows.prefetch_set(*hash);
         }
     }
 
@@ -197,10 +259,11 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         side: Side,
         mut buf: P::Buf,
+        headers: Headers<K>,
         segments: &mut Segments<P::Buf, K>,
         replies: &mut Replies<P::Buf>,
     ) -> Option<P::Buf> {
-        let (purpose, len, hops) = match self.classify_direct::<K>(context, side, buf.bytes()) {
+        let (purpose, len, hops) = match self.classify_direct(context, headers, packet_in(&buf)) {
             Ok(Some(classified)) => classified,
             Ok(None) if self.punt_probe_answer::<K>(context, buf.bytes()) => return None,
             Ok(None) => return Some(buf),
@@ -232,33 +295,24 @@ impl<P: Port> Nodes<P> {
     fn classify_direct<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        side: Side,
-        frame: &[u8],
+        headers: Headers<K>,
+        packet: &[u8],
     ) -> Classified<K> {
-        let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
-        let destination = destination_of::<K>(packet);
-        let Some(address) = context.tables.direct.purpose_of(destination) else { return Ok(None) };
-
-        let segment = K::parse_plain(packet).filter(|(flow, len, _)| {
-            flow.protocol() == PROTOCOL_TCP
-                && usize::from(*len) >= K::Unpacked::HEADER_LEN + tcp::HEADER_LEN
-        });
-        let classified = match (address, destination, segment) {
-            (DirectAddress::Service, _, Some((flow, len, hops))) => {
-                self.admit_flow(context, flow).map(|it| Some((Purpose::Segment(it), len, hops)))
+        let classified = match headers {
+            Headers::Request { key, hash, len, hops } => {
+                let admitted = self.admit_hashed(context, key, hash);
+                admitted.map(|flow| Some((Purpose::Segment(flow), len, hops)))
             }
-            (DirectAddress::Service, _, None) => self.classify_unusual(context, packet),
-            (DirectAddress::Nat, IpAddr::V4(nat), Some((_, len, hops))) if side == Side::Inside => {
-                Ok(Some((Purpose::Reply(nat), len, hops)))
-            }
-            (DirectAddress::Nat, IpAddr::V4(nat), None) if side == Side::Inside => {
-                classify_unusual_reply(packet, nat)
-            }
-            (DirectAddress::Nat, ..) => Err(DropReason::DirectClosed),
+            Headers::UnusualRequest => self.classify_unusual(context, packet),
+            Headers::Reply { nat, len, hops } => Ok(Some((Purpose::Reply(nat), len, hops))),
+            Headers::UnusualReply(nat) => classify_unusual_reply(packet, nat),
+            Headers::Misdirected => Err(DropReason::DirectClosed),
+            Headers::Unrelated => Ok(None),
         };
 
+        let has_other_uses = || context.tables.has_other_uses(destination_of::<K>(packet));
         match classified {
-            Err(DropReason::DirectClosed) if context.tables.has_other_uses(destination) => Ok(None),
+            Err(DropReason::DirectClosed) if has_other_uses() => Ok(None),
             classified => classified,
         }
     }
@@ -314,7 +368,16 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         key: K,
     ) -> Result<DirectFlow<K>, DropReason> {
-        let hash = key.quick_hash(context.tables.flow_seed);
+        self.admit_hashed(context, key, key.quick_hash(context.tables.flow_seed))
+    }
+
+    #[inline(always)]
+    fn admit_hashed<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        key: K,
+        hash: u64,
+    ) -> Result<DirectFlow<K>, DropReason> {
         let Connections { admissions, .. } = K::parts(self).connections;
         let Admitted { nat } = admissions.admit(context.tables, &key, hash)?;
         Ok(DirectFlow { key, hash, nat })
@@ -380,18 +443,6 @@ pub(super) fn destination_of<K: Inner>(packet: &[u8]) -> IpAddr {
 pub(super) fn destination_port_of<K: Inner>(packet: &[u8]) -> Option<u16> {
     let port_at = K::Unpacked::HEADER_LEN + size_of::<u16>();
     packet.get(port_at..)?.first_chunk().copied().map(u16::from_be_bytes)
-}
-
-/// Returns the flow table's hash of a packet, if it is a plain TCP segment for a service address.
-#[inline(always)]
-fn hash_of_segment<K: Inner>(tables: &Tables, packet: &[u8]) -> Option<u64> {
-    if K::plain_protocol(packet) != Some(PROTOCOL_TCP)
-        || tables.direct.purpose_of(destination_of::<K>(packet)) != Some(DirectAddress::Service)
-    {
-        return None;
-    }
-    let (flow, ..) = K::parse_plain(packet)?;
-    Some(flow.quick_hash(tables.flow_seed))
 }
 
 /// Classifies a packet for a NAT address that is not a plain TCP segment.
