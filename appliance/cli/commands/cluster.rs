@@ -187,7 +187,7 @@ pub(super) enum ClusterCommand {
     /// Run this command on a machine outside the cluster that can log in to every member without a
     /// prompt. The owner is upgraded last, after a switchover. The upgrade stops if the cluster
     /// cannot do without the next member, or if a member does not become ready again.
-    #[command(after_help = examples!["holdfast cluster upgrade holdfast_0.3.0_amd64.deb --at root@10.99.0.1"])]
+    #[command(after_help = examples!["holdfast cluster upgrade holdfast_0.4.0_amd64.deb --at root@10.99.0.1"])]
     Upgrade(UpgradeArguments),
     /// Force the standby of a cluster of two to take over after a crash (DANGEROUS).
     ///

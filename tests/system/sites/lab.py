@@ -10,7 +10,7 @@ from harness.manual import Manual
 from harness.site import Machine, Site, say
 
 # The versions in the package names of docs/upgrade.md.
-OLD, NEW = "0.2.0", "0.3.0"
+OLD, NEW = "0.3.0", "0.4.0"
 OPERATE = "operate.md"
 CONFIG = "/etc/holdfast/holdfast.toml"
 COMMON, SERVICE = "198.51.100.100", "203.0.113.8"
