@@ -7,7 +7,7 @@ use crate::case::Direction;
 use crate::rig::{Plan, Rig, Source};
 use crate::switch::{Setting, Switch};
 use crate::tape::outer_packet;
-use crate::threads::{CONTROLLER, CpuWatch};
+use crate::threads::{self, CONTROLLER, CpuWatch, MARKS};
 use crate::trial::{System, Trial};
 use crate::{Arguments, Result, clock, report};
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
@@ -160,9 +160,27 @@ fn measure(rig: &mut Rig<Senders>, rate: f64) -> Result {
     Ok(())
 }
 
+/// Moves the standbys' controllers and marks threads to the second of two CPUs, beside the worker.
+///
+/// Each member needs up to a third of a CPU in a rush. On one CPU, the three would delay each
+/// other's heartbeats, and Linux would stop them all for up to 50 ms to run its other threads.
+fn separate_members(rig: &mut Rig<Senders>, owner: u8) -> Result {
+    if rig.cpus > 2 {
+        return Ok(());
+    }
+
+    for member in rig.cluster.numbers() {
+        let process = rig.cluster.process_id(member).ok_or("a member has ended")?;
+        let is_moved = |name: &str| member != owner && matches!(name, CONTROLLER | MARKS);
+        threads::pin(process, |name| if is_moved(name) { 1..2 } else { 0..1 })?;
+    }
+    Ok(())
+}
+
 /// Plays the recorded packets, and returns the results as the cells of a table row.
 fn pass(rig: &mut Rig<Senders>, rate: f64, packets: u64) -> Result<String> {
     let owner = rig.settle()?;
+    separate_members(rig, owner)?;
     let before = rig.commits(owner)?;
     let trial = Trial::start(rig, System::Cluster, rate)?;
     let (mut leases_us, mut probed) = (Vec::new(), Instant::now());

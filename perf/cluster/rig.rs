@@ -104,7 +104,7 @@ pub(crate) struct Rig<S = Traffic> {
     bare_program: PathBuf,
     library: PathBuf,
     memory_mb: u32,
-    cpus: usize,
+    pub(crate) cpus: usize,
     bare_namespace: Namespace,
     witnesses: &'static [u8],
     pub(crate) testbed: Testbed,

@@ -1,6 +1,7 @@
 //! Reads the CPU time of a process's threads, and pins threads to CPUs.
 
 use crate::Result;
+use rustix::io::Errno;
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use std::time::Instant;
 
 /// The name under which a daemon's main thread is listed.
 pub(crate) const CONTROLLER: &str = "controller";
+/// The name of the thread that replicates the replay marks.
+pub(crate) const MARKS: &str = "marks";
 
 #[derive(Debug)]
 struct Thread {
@@ -41,7 +44,11 @@ pub(crate) fn pin(process: u32, cpus: impl Fn(&str) -> Range<usize>) -> Result {
     for thread in threads_of(process)? {
         let mut set = CpuSet::new();
         cpus(&thread.name).for_each(|cpu| set.set(cpu));
-        sched_setaffinity(Pid::from_raw(thread.id), &set)?;
+        match sched_setaffinity(Pid::from_raw(thread.id), &set) {
+            // The thread may have ended meanwhile.
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(())
 }

@@ -209,8 +209,8 @@ impl Trial {
 }
 
 /// A thread that detects stalls of the test machine by measuring how late it wakes, on the CPU of
-/// the members' controller threads. Its priority is above that of every Holdfast thread, so only
-/// the machine can delay it.
+/// the members' controller threads. Its priority is above that of every Holdfast thread. Only the
+/// hypervisor can delay it, or the kernel, which stops all real-time threads if they fill the CPU.
 #[derive(Debug)]
 struct StallWatch {
     longest_ns: Arc<AtomicU64>,
