@@ -74,7 +74,7 @@ struct Arguments {
     /// Run each trial of a search for this long, and three times as long with 100000 tunnels.
     #[arg(long, default_value_t = SECONDS, value_parser = positive)]
     seconds: f64,
-    /// Repeat each search this many times.
+    /// Repeat each search this many times. With --mixed, start each cluster this many times.
     #[arg(long, default_value_t = ROUNDS, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
     /// Run this many trials of each start from idle, rekey, switchover and fault of the followers.
@@ -94,7 +94,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["mixed", "against", "followers"])]
     relaxed: bool,
     /// Measure the cycles per packet with mixed traffic instead, as ./perf/run mixed does.
-    #[arg(long, group = "large", conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]
+    #[arg(long, group = "large", conflicts_with_all = ["only", "seconds", "trials", "kills", "mpps", "memory_mb"])]
     mixed: bool,
     /// Measure commit times and the lease while peers open 100000 NAT flows a second instead,
     /// or as many as --mpps says.
@@ -106,7 +106,7 @@ struct Arguments {
     /// Connect this many peers [default: 10000 with --mixed, 100000 with --shared].
     #[arg(long, requires = "large", value_parser = clap::value_parser!(u32).range(1_000..=100_000))]
     tunnels: Option<u32>,
-    /// With --mixed, time this many slices of each kind of traffic.
+    /// With --mixed, time this many slices of each kind of traffic in each round.
     #[arg(long, requires = "mixed", default_value_t = mixed::SLICES, value_parser = clap::value_parser!(u8).range(1..))]
     slices: u8,
     /// Compare the rates with those of the holdfastd and holdfast programs in DIR, in turns.

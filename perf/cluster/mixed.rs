@@ -8,7 +8,7 @@ use crate::rig::{LONG_NAP_NS, Plan, Rig, Variant};
 use crate::switch::{SAMPLES, Setting};
 use crate::tape::Tape;
 use crate::trial::{System, Trial};
-use crate::{Arguments, Result};
+use crate::{Arguments, ROUNDS, Result};
 use holdfast_testbed::member::Profile;
 use holdfast_testbed::topology::Size;
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 const TUNNELS: u32 = 10_000;
-pub(crate) const SLICES: u8 = 15;
+pub(crate) const SLICES: u8 = 5;
 pub(crate) const TARGETS: u8 = 3;
-/// The DPDK memory of each member, in MiB. `perf/cluster/run` reserves it for all of them.
+/// The DPDK memory of each member, in MiB, which `perf/cluster/run` reserves.
 const MEMORY_MB: u32 = 256;
 /// The frames of a slice in each direction. The first `WARM_UP_FRAMES` of both directions together
 /// are not timed. They refill the caches, and let the first rekeys and logins reach the worker.
@@ -52,6 +52,9 @@ const LINES: [Line; 6] = [
     (Workload::Plain(Cipher::ChaCha), false),
 ];
 
+/// The slices of one line, in the order in which they were timed.
+type Slices = Vec<Cycles>;
+
 /// The cycles per packet of one slice, without and with those of the traffic source.
 #[derive(Debug, Clone, Copy)]
 struct Cycles {
@@ -64,7 +67,6 @@ struct Cycles {
 /// A running cluster with one workload.
 #[derive(Debug)]
 struct Site {
-    workload: Workload,
     rig: Rig<Tape>,
     tunnels: usize,
     /// The rekeys so far, which are as many as the logins, and the time of the slices that had them.
@@ -91,13 +93,36 @@ impl Site {
             population: workload.population(),
         };
         let mut rig = Rig::start(arguments, plan, |_| Tape::new(workload))?;
-        let tunnels = arguments.tunnels.unwrap_or(TUNNELS) as usize;
+        let tunnels = tunnels(arguments) as usize;
         rig.swarm.grow_to(tunnels)?;
         rig.settle()?;
         let losses = BTreeMap::new();
-        let site = Self { workload, rig, tunnels, churned: 0, churn_time: Duration::ZERO, losses };
-        site.set_up_slices()?;
-        Ok(site)
+        Ok(Self { rig, tunnels, churned: 0, churn_time: Duration::ZERO, losses })
+    }
+
+    /// Times the slices of the `lines` of this cluster's workload, which alternate.
+    fn measure(&mut self, arguments: &Arguments, lines: &[Line]) -> Result<Vec<Slices>> {
+        self.set_up_slices()?;
+        learn_mappings(&mut self.rig, self.tunnels)?;
+        // The first flows had a shorter tape.
+        self.set_up_slices()?;
+        self.rig.free_last_cpu()?;
+
+        let mut timed = vec![Slices::new(); lines.len()];
+        // The first slice opens every tunnel's flow and maps the tape, so it does not count.
+        for slice in 0..=arguments.slices {
+            for (line, slices) in lines.iter().zip(&mut timed) {
+                let cycles = self.slice(line.1)?;
+                if arguments.verbose {
+                    println!("  {slice:2} {:30} {cycles:.0?}", name_of(*line));
+                }
+                slices.extend((slice > 0).then_some(cycles));
+            }
+        }
+
+        // The next cluster inherits the CPUs of this process.
+        self.rig.use_all_cpus()?;
+        Ok(timed)
     }
 
     fn set_up_slices(&self) -> Result {
@@ -193,66 +218,81 @@ fn learn_mappings(rig: &mut Rig<Tape>, tunnels: usize) -> Result {
     }
 }
 
-/// The clusters of one build of Holdfast, and the slices of each of the [`LINES`].
+/// One build of Holdfast, and the results of its turns.
 #[derive(Debug)]
-struct Build {
-    name: &'static str,
-    sites: Vec<Site>,
-    slices: [Vec<Cycles>; LINES.len()],
+struct Build<'a> {
+    variant: Variant<'a>,
+    slices: [Slices; LINES.len()],
+    /// The rekeys of the mix, and the time of the slices that had them.
+    churned: usize,
+    churn_time: Duration,
+    /// The packets that were lost in slices that were then repeated.
+    lost: u64,
 }
 
-impl Build {
-    fn start(arguments: &Arguments, variant: Variant<'_>) -> Result<Self> {
-        let name = variant.name;
-        let start = |lines: &[Line]| {
-            let (workload, _) = lines[0];
-            let tunnels = arguments.tunnels.unwrap_or(TUNNELS);
-            println!("Connecting {tunnels} peers: {name}, {workload:?}");
-            Site::start(arguments, variant, workload)
-        };
-        let sites = LINES.chunk_by(|a, b| a.0 == b.0).map(start).collect::<Result<_>>()?;
-        Ok(Self { name, sites, slices: Default::default() })
+impl<'a> Build<'a> {
+    fn new(variant: Variant<'a>) -> Self {
+        let (slices, churn_time) = Default::default();
+        Self { variant, slices, churned: 0, churn_time, lost: 0 }
     }
 
-    fn slice(&mut self, (workload, has_churn): Line) -> Result<Cycles> {
-        let site = self.sites.iter_mut().find(|site| site.workload == workload);
-        let cycles = site.ok_or("a workload has no cluster")?.slice(has_churn);
-        Ok(cycles.map_err(|error| format!("{}, {workload:?}: {error}", self.name))?)
+    /// Starts a cluster with `workload`, measures it, and removes it.
+    fn take_turn(&mut self, arguments: &Arguments, workload: Workload, turn: usize) -> Result {
+        let all = LINES.into_iter().zip(&mut self.slices);
+        let (lines, kept): (Vec<Line>, Vec<&mut Slices>) =
+            all.filter(|(line, _)| line.0 == workload).unzip();
+
+        let mut site = Site::start(arguments, self.variant, workload)?;
+        let timed = site.measure(arguments, &lines);
+        if let Some(directory) = &arguments.output {
+            site.rig.keep_logs(&directory.join(format!("cluster-{turn}")))?;
+        }
+
+        for ((line, kept), timed) in lines.iter().zip(kept).zip(timed?) {
+            let cycles: Vec<f64> = timed.iter().map(|it| it.worker).collect();
+            println!("  {}: {cycles:.0?} cycles per packet", name_of(*line));
+            kept.extend(timed);
+        }
+        if workload == Workload::Mix {
+            self.churned += site.churned;
+            self.churn_time += site.churn_time;
+        }
+        self.lost += site.losses.values().sum::<u64>();
+        Ok(())
     }
 
-    /// Returns the worker's cycles per packet in each round, for each of the [`LINES`].
+    /// Returns the worker's cycles per packet in each slice, for each of the [`LINES`].
     fn cycles(&self) -> [Vec<f64>; LINES.len()] {
         self.slices.each_ref().map(|slices| slices.iter().map(|it| it.worker).collect())
     }
 
-    /// Returns one kind of cycles per packet in each round, for the full mix and for the mix.
+    /// Returns one kind of cycles per packet in each slice, for the full mix and for the mix.
     fn of_mixes(&self, kind: fn(&Cycles) -> f64) -> [Vec<f64>; 2] {
         [0, 1].map(|line| self.slices[line].iter().map(kind).collect())
     }
 
     /// Returns the results as rows and as Markdown.
-    fn results(&self, tsc: Tsc) -> (Vec<Row>, String) {
+    fn results(&self, tunnels: u32, tsc: Tsc) -> (Vec<Row>, String) {
         let cycles = self.cycles();
         let [full, mix, quiet, plain @ ..] = &cycles;
-        let weighted = |round: usize| {
-            Cipher::ALL.iter().zip(plain).map(|(cipher, of)| cipher.share() * of[round]).sum()
+        let weighted = |slice: usize| {
+            Cipher::ALL.iter().zip(plain).map(|(cipher, of)| cipher.share() * of[slice]).sum()
         };
         let mean: Vec<f64> = (0..mix.len()).map(weighted).collect();
         let [with_source, wall_clock] =
             [self.of_mixes(|it| it.with_source), self.of_mixes(|it| it.wall_clock)];
-        let site = &self.sites[1];
         let base = Row {
             direction: Some("both"),
             aead: Some("mixed"),
             size: Some("imix".to_owned()),
-            sas: Some(site.tunnels as u32),
+            sas: Some(tunnels),
             workers: Some(1),
-            implementation: Some(self.name.to_owned()),
+            implementation: Some(self.variant.name.to_owned()),
             ..Row::default()
         };
         let row = |what: &str, cycles: &[f64]| {
             let row = Row { what: Some(what.to_owned()), ..base.clone() };
-            row.timed(self.name, cycles.to_vec(), tsc)
+            row.timed(self.variant.name, cycles.to_vec(), tsc)
         };
         let compared = |what: &str, cycles: &[f64]| Row {
             ratio: Some(report::paired(mix, cycles)),
@@ -282,9 +322,8 @@ impl Build {
             let _ =
                 writeln!(text, "| {what} | {cipher} | {} | {mpps:.2} | {gbps:.1} |", row.cycles());
         }
-        let churn = site.churned as f64 / site.churn_time.as_secs_f64();
-        let losses = self.sites.iter().flat_map(|site| site.losses.values());
-        let lost: u64 = losses.sum();
+        let churn = self.churned as f64 / self.churn_time.as_secs_f64();
+        let lost = self.lost;
         let _ = writeln!(
             text,
             "\nRatios, as {}:\n\n\
@@ -292,13 +331,12 @@ impl Build {
              * Rate of the mix against the mix without rekeys and logins (target: at least \
              {CHURN_RATIO_MIN}): {}\n\
              * Cycles of the full mix against the mix: {}\n\n\
-             The mix had {} tunnels, and {churn:.1} rekeys and as many logins per second. Packets \
-             lost in slices that were repeated: {lost}.",
+             The mix had {tunnels} tunnels, and {churn:.1} rekeys and as many logins per second. \
+             Packets lost in slices that were repeated: {lost}.",
             report::PAIRED,
             rows[3].cycles_ratio(),
             rows[2].speed_ratio(),
             rows[5].speed_ratio(),
-            site.tunnels,
         );
         rows.push(base.clone().counted("rekeys and logins", churn, "1/s"));
         rows.push(base.counted("lost in repeated slices", lost as f64, "packets"));
@@ -308,29 +346,20 @@ impl Build {
 
 /// Runs the benchmark and writes its results.
 pub(crate) fn run(arguments: &Arguments) -> Result {
-    let builds = arguments.variants().map(|variant| Build::start(arguments, variant));
-    let mut builds = builds.collect::<Result<Vec<_>>>()?;
-    // Starting the other clusters can take longer than an unanswered TCP flow keeps its mapping.
-    for site in builds.iter_mut().flat_map(|build| &mut build.sites) {
-        learn_mappings(&mut site.rig, site.tunnels)?;
-        site.set_up_slices()?;
-    }
-    let measured = measure(arguments, &mut builds);
-    if let Some(directory) = &arguments.output {
-        for (number, site) in builds.iter().flat_map(|build| &build.sites).enumerate() {
-            site.rig.keep_logs(&directory.join(format!("cluster-{number}")))?;
-        }
-    }
-    measured?;
-    let tsc = Tsc::of_this_machine();
-    println!("\n# {}, {} MHz TSC, {} rounds", clock::machine(), tsc.mhz, arguments.slices);
-    let results: Vec<_> = builds.iter().map(|build| build.results(tsc)).collect();
+    let mut builds: Vec<Build<'_>> = arguments.variants().map(Build::new).collect();
+    measure(arguments, &mut builds)?;
+
+    let (tsc, tunnels) = (Tsc::of_this_machine(), tunnels(arguments));
+    let (rounds, slices) = (arguments.rounds, arguments.slices);
+    println!("\n# {}, {} MHz TSC, {rounds} rounds of {slices} slices", clock::machine(), tsc.mhz);
+    let results: Vec<_> = builds.iter().map(|build| build.results(tunnels, tsc)).collect();
     for (build, (_, text)) in builds.iter().zip(&results) {
-        println!("\n## {}\n\n{text}", build.name);
+        println!("\n## {}\n\n{text}", build.variant.name);
     }
     let (earlier, others) = builds.split_last().ok_or("there is no build to measure")?;
     for ours in others {
-        println!("\nRate of {} against the {}, as {}:\n", ours.name, earlier.name, report::PAIRED);
+        let (name, earlier_name) = (ours.variant.name, earlier.variant.name);
+        println!("\nRate of {name} against the {earlier_name}, as {}:\n", report::PAIRED);
         let print = |name: &str, ours: &[f64], earlier: &[f64]| {
             let row = Row { ratio: Some(report::paired(ours, earlier)), ..Row::default() };
             println!("* {name}: {}", row.speed_ratio());
@@ -338,36 +367,47 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         for ((line, ours), earlier) in LINES.iter().zip(ours.cycles()).zip(earlier.cycles()) {
             print(&name_of(*line), &ours, &earlier);
         }
+        print("all of these", &ours.cycles().concat(), &earlier.cycles().concat());
         let [ours, earlier] = [ours, earlier].map(|build| build.of_mixes(|it| it.wall_clock));
         print("full mix by the wall clock", &ours[0], &earlier[0]);
         print("mix by the wall clock", &ours[1], &earlier[1]);
     }
     let all: Vec<Row> = results.iter().flat_map(|(rows, _)| rows.clone()).collect();
     report::write_json("mixed", &all);
-    if (arguments.tunnels.unwrap_or(TUNNELS), arguments.slices) == (TUNNELS, SLICES) {
+    if (tunnels, rounds, slices) == (TUNNELS, ROUNDS, SLICES) {
         let (rows, text) = &results[0];
         report::store("mixed", rows, &format!("One worker, both directions together.\n\n{text}"));
     }
     Ok(())
 }
 
-fn measure(arguments: &Arguments, builds: &mut [Build]) -> Result {
-    for site in builds.iter_mut().flat_map(|build| &mut build.sites) {
-        site.rig.free_last_cpu()?;
-    }
-    // The first round opens every tunnel's flow and maps the tape, so it does not count.
-    for round in 0..=arguments.slices {
-        for (at, line) in LINES.into_iter().enumerate() {
-            for build in &mut *builds {
-                let cycles = build.slice(line)?;
-                if arguments.verbose {
-                    println!("  {round:2} {:13} {:30} {cycles:.0?}", build.name, name_of(line));
-                }
-                build.slices[at].extend((round > 0).then_some(cycles));
+/// Gives each workload of each build one turn in every round. Only one cluster exists at a time,
+/// because the controllers of idle clusters would fill a small machine.
+fn measure(arguments: &Arguments, builds: &mut [Build<'_>]) -> Result {
+    let mut order: Vec<&mut Build<'_>> = builds.iter_mut().collect();
+    let mut workloads: Vec<Workload> = LINES.iter().map(|line| line.0).collect();
+    workloads.dedup();
+
+    let (start, mut turn) = (Instant::now(), 0);
+    for round in 1..=arguments.rounds {
+        for workload in &workloads {
+            for build in &mut order {
+                let title = format!("{}, {workload:?}", build.variant.name);
+                println!("Round {round}, after {} s: {title}", start.elapsed().as_secs());
+                let outcome = build.take_turn(arguments, *workload, turn);
+                outcome.map_err(|error| format!("{title}: {error}"))?;
+                turn += 1;
             }
         }
+        // A steady drift of the machine's speed then favours no build and no workload.
+        order.reverse();
+        workloads.reverse();
     }
     Ok(())
+}
+
+fn tunnels(arguments: &Arguments) -> u32 {
+    arguments.tunnels.unwrap_or(TUNNELS)
 }
 
 fn name_of(line: Line) -> String {

@@ -231,6 +231,11 @@ impl<S: Source> Rig<S> {
         self.confine_to(self.cpus - 1)
     }
 
+    /// Ends the restriction of [`Self::free_last_cpu`].
+    pub(crate) fn use_all_cpus(&mut self) -> Result {
+        self.confine_to(self.cpus)
+    }
+
     /// Restricts all threads of the members and of this process to the first `cpus` CPUs.
     fn confine_to(&mut self, cpus: usize) -> Result {
         let members =
@@ -309,7 +314,7 @@ impl Rig {
         if self.swarm.established() < load.tunnels {
             self.bare = None;
             self.switch.set(Setting::SyncNs, 0)?;
-            self.confine_to(self.cpus)?;
+            self.use_all_cpus()?;
             self.swarm.grow_to(load.tunnels)?;
             self.free_last_cpu()?;
         }
