@@ -4,8 +4,8 @@ use holdfast_datapath::PollResult;
 use holdfast_packet::Nanos;
 use std::time::Duration;
 
-/// The time from its first empty poll until an idle worker thread first sleeps, which is longer than
-/// the gaps within a burst.
+/// The time from its first empty poll until a worker thread that polls first sleeps, which is longer
+/// than the gaps within a burst.
 const SPIN_US: u64 = 50;
 /// The time without packets after which a worker on the active node counts as idle, if its ports
 /// cannot wake it and must be polled.
@@ -20,10 +20,14 @@ const IDLE_SLEEP_FACTOR: u64 = 4;
 /// On a standby, only frames for the member's own address are delayed. BFD allows them 150 ms, and
 /// a bond's LACP needs a poll every 100 ms.
 const SLEEP_MS_MAX: u64 = 20;
-/// The threshold for stray traffic, such as health probes, after which an idle worker may sleep
-/// again at once. A burst is stray if it follows at least this much silence and ends within this
-/// time.
-const STRAY_MS: u64 = 5;
+/// The CPU time of one sleep and wake-up in a virtual machine. If packets are further apart on
+/// average, a wake-up for each one costs less than polling between them.
+const WAKE_UP_US: u64 = 25;
+/// The number of packets beyond one per [`WAKE_UP_US`] at which the load counts as heavy. It exceeds
+/// the packets of a few short connections that coincide.
+const HEAVY_PACKETS: u64 = 64;
+/// The most such packets that are remembered, so that heavy load outlasts a gap but ends quickly.
+const REMEMBERED_PACKETS: u64 = 2 * HEAVY_PACKETS;
 
 /// The behaviour of a worker that has no packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,34 +81,30 @@ pub(super) struct Idle {
     /// The end of the spinning, once a poll after the last packet has been empty.
     spins_until: Option<Nanos>,
     last_packet: Nanos,
-    /// The time until which arriving packets count as stray traffic, such as health probes, after
-    /// which the worker may sleep again at once.
-    strays_until: Nanos,
+    /// The time at which a worker that needed a wake-up for each packet would have caught up.
+    caught_up_at: Nanos,
 }
 
 impl Idle {
     pub(super) const fn new(policy: IdlePolicy, now: Nanos) -> Self {
-        Self { policy, spins_until: None, last_packet: now, strays_until: Nanos::ZERO }
+        Self { policy, spins_until: None, last_packet: now, caught_up_at: now }
     }
 
     /// Returns the pause that a worker thread takes after polling its ports at `now`.
     pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: PortWakeup) -> Pause {
         if poll.packets > 0 {
             self.spins_until = None;
-            if now.ms_since(self.last_packet) >= STRAY_MS {
-                self.strays_until = now.plus_ms(STRAY_MS);
-            }
-            self.last_packet = now;
+            self.count(now, poll.packets);
             return Pause::None;
         }
         let IdlePolicy::Adaptive { sleep_us } = self.policy else { return Pause::Relax };
+        if ports == PortWakeup::Supported && !self.had_heavy_load() {
+            // The next frame or command ends the sleep, so shorter ones would only cost wake-ups.
+            return Pause::Watch(Duration::from_millis(SLEEP_MS_MAX));
+        }
         // Counting from `last_packet` would leave no time after a long burst.
         if now < *self.spins_until.get_or_insert(now.plus_us(SPIN_US)) {
             return Pause::Relax;
-        }
-        if ports == PortWakeup::Supported && self.last_packet < self.strays_until {
-            // The next frame or command ends the sleep, so shorter ones would only cost wake-ups.
-            return Pause::Watch(Duration::from_millis(SLEEP_MS_MAX));
         }
         let (short_ns, quiet_ns) = (u64::from(sleep_us) * 1_000, now.since(self.last_packet));
         // Sleep for half of the idle time so far, so that a stray broadcast costs twenty wake-ups
@@ -122,6 +122,18 @@ impl Idle {
         } else {
             short_ns
         }))
+    }
+
+    fn count(&mut self, now: Nanos, packets: usize) {
+        let cost_us = WAKE_UP_US.saturating_mul(packets as u64);
+        let latest = now.plus_us(REMEMBERED_PACKETS * WAKE_UP_US);
+        self.caught_up_at = self.caught_up_at.max(now).plus_us(cost_us).min(latest);
+        self.last_packet = now;
+    }
+
+    /// Returns whether the load was heavy at the last packet.
+    fn had_heavy_load(&self) -> bool {
+        self.caught_up_at >= self.last_packet.plus_us(HEAVY_PACKETS * WAKE_UP_US)
     }
 }
 
@@ -194,6 +206,7 @@ mod tests {
     #[test]
     fn worker_of_the_active_member_sleeps_long_only_if_its_ports_wake_it_reliably() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
+        idle.after_poll(Nanos::ZERO, found(64, true), PortWakeup::Supported);
         let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
         pause(0, PortWakeup::Supported);
         let us = Duration::from_micros;
@@ -203,20 +216,40 @@ mod tests {
         assert_eq!(pause(60_000_000, PortWakeup::JustWoke), Pause::Sleep(us(200)));
     }
 
-    #[test]
-    fn worker_sleeps_again_after_stray_frames_but_polls_under_steady_traffic() {
-        let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
-        let mut pause_after_frame = |ms| {
-            let now = Nanos::from_ms(ms);
-            idle.after_poll(now, found(1, true), PortWakeup::Supported);
-            let empty =
-                |us| idle.after_poll(now.plus_us(us), found(0, true), PortWakeup::Supported);
-            (0..=SPIN_US).map(empty).find(|pause| *pause != Pause::Relax)
-        };
-        for ms in 250..255 {
-            assert_eq!(pause_after_frame(ms), Some(Pause::Watch(Duration::from_millis(20))));
+    /// Returns the pause after each of `count` packets that arrive `gap_us` apart.
+    fn pauses_between(idle: &mut Idle, now: &mut Nanos, count: usize, gap_us: u64) -> Vec<Pause> {
+        let mut pauses = Vec::new();
+        for _ in 0..count {
+            *now = now.plus_us(gap_us);
+            idle.after_poll(*now, found(1, true), PortWakeup::Supported);
+            pauses.push(idle.after_poll(*now, found(0, true), PortWakeup::Supported));
         }
-        assert_eq!(pause_after_frame(255), Some(Pause::Sleep(Duration::from_micros(50))));
+        pauses
+    }
+
+    #[test]
+    fn worker_waits_for_each_frame_under_light_load_and_spins_under_heavy_load() {
+        let (mut idle, mut now) = (Idle::new(ADAPTIVE, Nanos::ZERO), Nanos::ZERO);
+        let watch = Pause::Watch(Duration::from_millis(20));
+        for (count, gap_us) in [(1_000, 1_000), (1_000, 30), (40, 1), (1, 5_000)] {
+            let pauses = pauses_between(&mut idle, &mut now, count, gap_us);
+            assert_eq!(pauses, vec![watch; count], "gaps of {gap_us} us");
+        }
+
+        let heavy = pauses_between(&mut idle, &mut now, 1_000, 10);
+        assert_eq!(heavy[110..], [Pause::Relax; 890]);
+
+        let light = pauses_between(&mut idle, &mut now, 3, 1_000);
+        assert_eq!(light, [Pause::Relax, watch, watch]);
+    }
+
+    #[test]
+    fn port_that_wakes_a_worker_without_frames_does_not_keep_it_spinning() {
+        let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
+        let mut pause =
+            |us| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), PortWakeup::JustWoke);
+        assert_eq!(pause(0), Pause::Relax);
+        assert_eq!(pause(SPIN_US), Pause::Sleep(Duration::from_micros(50)));
     }
 
     #[test]
