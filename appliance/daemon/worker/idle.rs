@@ -65,7 +65,8 @@ pub(super) enum Pause {
 /// The ability of a worker thread's network ports to wake it from sleep when a frame arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PortWakeup {
-    /// The ports cannot wake a sleeping worker, so the worker must poll them.
+    /// The ports cannot wake a sleeping worker, or it has work that they would not wake it for. So the
+    /// worker must poll.
     Unsupported,
     /// The ports can wake a sleeping worker when a frame arrives.
     Supported,

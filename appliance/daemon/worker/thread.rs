@@ -43,6 +43,8 @@ pub(super) trait Polled {
     fn watched_until(&mut self, time: Nanos);
     /// Tells the worker that a port has ended its sleep.
     fn expect_frames(&mut self);
+    /// Returns whether work is left that would not end a sleep, such as frames that a port refused.
+    fn has_work(&self) -> bool;
 }
 
 impl Polled for PortWorker {
@@ -60,6 +62,10 @@ impl Polled for PortWorker {
 
     fn expect_frames(&mut self) {
         Self::expect_frames(self);
+    }
+
+    fn has_work(&self) -> bool {
+        Self::has_work(self)
     }
 }
 
@@ -366,7 +372,13 @@ fn run(worker: &mut impl Polled, policy: IdlePolicy, shared: &Shared, signals: &
                 sleeps.iter().enumerate().filter(|(at, _)| result.workers_rung >> at & 1 == 1);
             rung.for_each(|(_, other)| other.hand_over());
         }
-        let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
+        let wakeup = match replace(&mut ports, usual) {
+            PortWakeup::Supported if result.packets == 0 && worker.has_work() => {
+                PortWakeup::Unsupported
+            }
+            wakeup => wakeup,
+        };
+        let (time, watching) = match idle.after_poll(now, result, wakeup) {
             Pause::None => {
                 recent = worker.sent_at();
                 continue;
@@ -410,6 +422,52 @@ mod tests {
         fn watched_until(&mut self, _: Nanos) {}
 
         fn expect_frames(&mut self) {}
+
+        fn has_work(&self) -> bool {
+            false
+        }
+    }
+
+    /// A worker that finds no packets, and stops after its first sleep.
+    struct Sleeper<'a> {
+        shared: &'a Shared,
+        has_work: bool,
+        has_watched: bool,
+    }
+
+    impl Polled for Sleeper<'_> {
+        fn poll(&mut self, _: Nanos) -> PollResult {
+            self.shared.stop.store(has_slept(self.shared), Ordering::Relaxed);
+            self.shared.sleep().interrupt();
+            PollResult { is_active: true, ..PollResult::default() }
+        }
+
+        fn sent_at(&self) -> Option<Nanos> {
+            None
+        }
+
+        fn watched_until(&mut self, _: Nanos) {
+            self.has_watched = true;
+        }
+
+        fn expect_frames(&mut self) {}
+
+        fn has_work(&self) -> bool {
+            self.has_work
+        }
+    }
+
+    #[test]
+    fn worker_waits_for_a_frame_only_if_it_has_no_work_left() {
+        let wake: Arc<dyn Fn() + Send + Sync> = Arc::new(|| {});
+        let policy = IdlePolicy::Adaptive { sleep_us: 1 };
+        for has_work in [false, true] {
+            let (_sender, port) = std::os::unix::net::UnixDatagram::pair().unwrap();
+            let shared = Shared::new(0, [Sleep::new(vec![port.into()]).unwrap()].into());
+            let mut worker = Sleeper { shared: &shared, has_work, has_watched: false };
+            run(&mut worker, policy, &shared, &WakeSignals::new(&wake, &wake));
+            assert_eq!(worker.has_watched, !has_work);
+        }
     }
 
     #[test]

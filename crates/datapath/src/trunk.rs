@@ -98,6 +98,13 @@ impl<P: Port> TrunkPort<P> {
         self.with(|nic| act(&mut nic.port));
     }
 
+    /// Returns whether this port has frames that the other network's port took from the NIC. They no
+    /// longer wake a sleeping worker.
+    pub fn has_frames_aside(&self) -> bool {
+        let has_frames = |network: &Network<P::Buf>| !network.aside.is_empty();
+        self.with(|nic| nic.networks.get(self.network).is_some_and(has_frames)).unwrap_or(false)
+    }
+
     /// Runs the closure `act` on the NIC that the VLAN ports share. Returns `None` only if an
     /// earlier call panicked.
     #[inline]
@@ -303,6 +310,18 @@ mod tests {
         };
         assert_eq!((to_outside, to_inside), (expected(true), expected(false)));
         assert_eq!(counters.dropped(DropReason::OtherVlan), 0);
+    }
+
+    #[test]
+    fn vlan_port_reports_the_frames_that_the_other_port_took_from_the_nic() {
+        let (nic, counters) = nic();
+        let (mut outside, mut inside) = TrunkPort::both(nic, [OUTSIDE, None], &counters);
+        deliver(&outside, [frame(Some(100), 1)]);
+        assert_eq!(received(&mut inside).len(), 0);
+        assert!(outside.has_frames_aside());
+
+        assert_eq!(received(&mut outside), [frame(None, 1)]);
+        assert!(!outside.has_frames_aside());
     }
 
     #[test]

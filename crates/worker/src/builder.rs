@@ -137,6 +137,12 @@ impl PortWorker {
         }
     }
 
+    /// Returns whether the worker must poll again although no frame or command may wake it.
+    pub fn has_work(&self) -> bool {
+        self.0.has_work()
+            || Side::ALL.into_iter().any(|side| self.0.port(side).0.has_frames_aside())
+    }
+
     /// See [`Worker::sent_at`].
     #[inline]
     pub fn sent_at(&self) -> Option<Nanos> {

@@ -99,6 +99,11 @@ pub(crate) trait Repairable: Port<Buf = Mbuf> {
 
     /// See [`Queue::expect_frames`]. A DPDK port looks for frames in every poll.
     fn expect_frames(&mut self) {}
+
+    /// See [`TrunkPort::has_frames_aside`].
+    fn has_frames_aside(&self) -> bool {
+        false
+    }
 }
 
 impl Repairable for AnyQueue {
@@ -120,6 +125,10 @@ impl Repairable for TrunkPort<AnyQueue> {
 
     fn expect_frames(&mut self) {
         self.with_queue(AnyQueue::expect_frames);
+    }
+
+    fn has_frames_aside(&self) -> bool {
+        Self::has_frames_aside(self)
     }
 }
 
