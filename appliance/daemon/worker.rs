@@ -355,8 +355,10 @@ impl WorkerSet {
         PortMacs { outside: self.macs[0], inside: self.macs[1] }
     }
 
-    /// Makes the filters of the shared interfaces follow newly published tables.
+    /// Makes the workers and the filters of the shared interfaces follow newly published tables.
     pub fn follow(&mut self, tables: &Tables) {
+        // A sleeping worker may hold packets that wait for the NAT ports in these tables.
+        self.threads.iter().for_each(WorkerThread::wake);
         self.claims.iter_mut().for_each(|claims| claims.follow(tables));
     }
 
