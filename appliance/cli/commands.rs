@@ -22,7 +22,7 @@ pub(super) mod hooks;
 mod host;
 mod init;
 mod lease;
-mod manual;
+pub(super) mod manual;
 mod peer;
 mod refusals;
 mod report;
@@ -70,25 +70,22 @@ Exit codes:
 pub(super) const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
 
 /// The top-level commands under their headings, in the order in which the help lists them.
-pub(super) const GROUPS: [(&str, &[&str]); 8] = [
-    (
-        "Status and monitoring",
-        &[
-            "status", "top", "events", "peer", "sa", "flow", "route", "bgp", "lease", "sessions",
-            "counters",
-        ],
-    ),
+pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+    ("Everyday tasks", &["status", "peer", "user", "client", "connection", "config", "doctor"]),
+    ("Setup and cluster", &["init", "join", "cluster", "switchover", "backup"]),
+    ("Load balancing", &["service", "target", "flow"]),
+    ("Monitoring", &["top", "events", "sessions", "sa", "lease", "route", "bgp", "counters"]),
     (
         "Troubleshooting",
-        &["doctor", "refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
+        &["refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
     ),
-    ("Configuration", &["config", "connection", "service", "target", "user", "client"]),
-    ("Certificates", &["credential", "crl"]),
-    ("HTTPS API", &["api", "token"]),
-    ("Cluster", &["init", "cluster", "join", "switchover", "backup"]),
-    ("Host and appliance", &["host", "system", "console"]),
-    ("Background processes", &["exporter", "guardian", "hooks"]),
+    ("Certificates and HTTPS API", &["credential", "crl", "api", "token"]),
+    ("Host and appliance", &["host", "system"]),
 ];
+
+/// The hidden commands that systemd units run. The units take options for them from the operator, so
+/// these commands keep their man pages and their sections in the reference.
+pub(super) const UNIT_COMMANDS: [&str; 3] = ["exporter", "guardian", "hooks"];
 
 /// Monitor and configure Holdfast, a high-availability IPsec/IKEv2 gateway and load balancer.
 ///
@@ -254,12 +251,14 @@ enum Command {
         "holdfast exporter",
         "holdfast exporter --listen 10.99.0.1:9179 --certificate tls.pem --key tls.key --token-file token",
     ])]
+    #[command(hide = true)]
     Exporter(ExporterArguments),
     /// Run hook scripts when events occur on this member.
     ///
     /// Each hook gets the event as one line of JSON on its standard input. The command runs until
     /// it is interrupted. The systemd unit holdfast-hooks runs this command.
     #[command(after_help = examples!["holdfast hooks --dir /etc/holdfast/hooks.d --limit-s 60"])]
+    #[command(hide = true)]
     Hooks(hooks::HooksArguments),
     /// Run the crash monitor, which speeds up failover after a crash.
     ///
@@ -267,6 +266,7 @@ enum Command {
     /// the other members, so that they need not wait for the ownership lease to expire. The command
     /// runs until it is interrupted. The systemd unit holdfast-guardian runs this command.
     #[command(after_help = examples!["holdfast guardian --without-clone-detection silent"])]
+    #[command(hide = true)]
     Guardian(GuardianArguments),
     /// Show how many packets were dropped, by reason.
     ///
@@ -312,6 +312,7 @@ enum Command {
     /// The appliance runs this command on its display and serial port. The screen shows the
     /// member's status and lets you change the management address.
     #[command(after_help = examples!["holdfast console"])]
+    #[command(hide = true)]
     Console,
     /// Inspect the replicated SA records and the Raft log on disk.
     #[command(subcommand)]

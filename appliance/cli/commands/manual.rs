@@ -1,6 +1,7 @@
 //! `holdfast manual DIR`: generates the man pages that the packages ship from the programs' help
 //! text.
 
+use super::UNIT_COMMANDS;
 use crate::cli::Arguments;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::help::sections;
@@ -43,8 +44,13 @@ fn page(command: Command, section: &str, directory: &Path) -> io::Result<()> {
     pages_of(&command, section, directory)
 }
 
+/// Returns whether a command has a man page and a section in the reference.
+pub(in crate::cli) fn is_documented(command: &Command) -> bool {
+    !command.is_hide_set() || UNIT_COMMANDS.contains(&command.get_name())
+}
+
 fn pages_of(command: &Command, section: &str, directory: &Path) -> io::Result<()> {
-    for part in command.get_subcommands().filter(|part| !part.is_hide_set()) {
+    for part in command.get_subcommands().filter(|part| is_documented(part)) {
         pages_of(part, section, directory)?;
     }
     // clap_mangen would put all the text that follows the options under the heading EXTRA.
@@ -80,6 +86,7 @@ mod tests {
             ("holdfast.1", ".SH \"EXIT CODES\""),
             ("holdfast-switchover.1", ".SH \"EXAMPLES\"\n.nf\n\\&holdfast switchover\n"),
             ("holdfast-connection-key.1", "\n.nh\n"),
+            ("holdfast-exporter.1", "\\-\\-listen"),
             ("holdfastd.8", "\\-\\-config"),
             ("holdfast-target-restore.8", "crashed"),
         ] {

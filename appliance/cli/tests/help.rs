@@ -3,7 +3,8 @@
 
 use super::manual::typed;
 use super::*;
-use crate::cli::commands::GROUPS;
+use crate::cli::commands::manual::is_documented;
+use crate::cli::commands::{GROUPS, UNIT_COMMANDS};
 use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
@@ -23,9 +24,9 @@ pub(super) fn programs() -> [Command; 3] {
     })
 }
 
-/// Returns a command and all visible commands below it.
+/// Returns a command and all documented commands below it.
 pub(super) fn with_subcommands(command: &Command) -> Vec<&Command> {
-    let below = command.get_subcommands().filter(|it| !it.is_hide_set());
+    let below = command.get_subcommands().filter(|it| is_documented(it));
     std::iter::once(command).chain(below.flat_map(with_subcommands)).collect()
 }
 
@@ -54,11 +55,20 @@ fn the_top_level_help_lists_every_visible_command_in_one_group() {
     let help = holdfast(&["--help"]).out;
     for part in [
         "high-availability IPsec/IKEv2 gateway and load balancer",
-        "\nStatus and monitoring:\n  status        Show the cluster's health",
+        "<COMMAND>\n\nEveryday tasks:\n  status        Show the cluster's health",
         "--socket <PATH>",
         "\nExit codes:\n",
     ] {
         assert!(help.contains(part), "{part:?} is missing in:\n{help}");
+    }
+}
+
+#[test]
+fn commands_of_systemd_units_are_hidden_but_still_parse() {
+    let help = holdfast(&["--help"]).out;
+    for name in UNIT_COMMANDS.into_iter().chain(["console"]) {
+        assert!(!help.contains(&format!("\n  {name} ")), "{name} is in:\n{help}");
+        assert!(Arguments::try_parse_from(["holdfast", name]).is_ok(), "{name}");
     }
 }
 

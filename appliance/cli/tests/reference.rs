@@ -1,7 +1,7 @@
 //! Generates `docs/commands.md` from the definitions of the command lines.
 
 use super::help::{full_name, programs, with_subcommands};
-use crate::cli::commands::GROUPS;
+use crate::cli::commands::{GROUPS, UNIT_COMMANDS};
 use crate::cli::help::sections;
 use crate::common::reference_pages::{cell, check};
 use clap::{Arg, Command};
@@ -24,7 +24,8 @@ man pages.
 /// `holdfast`.
 fn index(program: &Command) -> String {
     let mut text = "Every command accepts `--socket`, `--json` and `--wide`.\n\n".to_owned();
-    for (heading, names) in GROUPS {
+    let of_units = ("Run by systemd units", UNIT_COMMANDS.as_slice());
+    for (heading, names) in GROUPS.into_iter().chain([of_units]) {
         text += &format!("| {heading} | |\n|---|---|\n");
         text.extend(names.iter().map(|name| link_row(program.find_subcommand(name).unwrap())));
         text += "\n";
@@ -103,7 +104,7 @@ fn the_reference_page_of_commands_is_current() {
     let mut text = INTRODUCTION.to_owned();
     text += &format!("## holdfast (command-line tool)\n\n{}", description(&tool, true));
     text += &index(&tool);
-    let names = GROUPS.iter().flat_map(|(_, names)| *names);
+    let names = GROUPS.iter().flat_map(|(_, names)| *names).chain(&UNIT_COMMANDS);
     text.extend(names.map(|name| chapter(tool.find_subcommand(name).unwrap())));
     text += &format!("## holdfastd (daemon)\n\n{}", description(&daemon, true));
     text += &format!("## holdfast-target (target agent)\n\n{}", description(&agent, true));
