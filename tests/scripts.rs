@@ -116,6 +116,25 @@ fn demo_without_apt_names_what_is_missing_and_continues_once_it_is_there() {
     expect_refusal("demo", &tools, &["these Debian packages: libdpdk-dev"]);
 }
 
+#[test]
+fn demo_refuses_an_unknown_dpdk_before_it_installs_or_builds() {
+    let releases = include_str!("../crates/dpdk-sys/releases.txt").trim();
+    let range = releases.replace(' ', " to ");
+    let not_installed = ("pkg-config", "exit 1");
+    let offered = ("apt-cache", "echo '  Candidate: 99.11.1-0ubuntu1'");
+    expect_refusal("demo", &[not_installed, offered], &["DPDK 99.11", &range, "Debian"]);
+    expect_refusal("demo", &[("pkg-config", "echo 20.11.9")], &["DPDK 20.11", &range]);
+
+    for release in releases.split(' ') {
+        let installed = format!("echo {release}.4");
+        let (_, output) = run("demo", &[("pkg-config", &installed), offered]);
+        assert!(!output.contains(&range), "{output}");
+    }
+
+    let manual = include_str!("../docs/requirements.md");
+    assert!(manual.contains(&format!("DPDK {range}")), "the manual states another range");
+}
+
 /// A repository with the real scripts for `./scripts/test all`, and checks that only log their runs.
 struct Repository(tempfile::TempDir);
 

@@ -10,9 +10,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::{Command, exit};
 
-/// The oldest DPDK release that has the names (`RTE_ETH_*`) and the behavior (`--in-memory` with
-/// external threads) that Holdfast relies on.
-const OLDEST: &str = "21.11";
+/// The oldest and the newest supported DPDK release. The scripts read the same file.
+const RELEASES: &str = include_str!("releases.txt");
 
 /// The DPDK functions that Rust calls, for which bindings are generated.
 const FUNCTIONS: &[&str] = &[
@@ -26,7 +25,6 @@ const FUNCTIONS: &[&str] = &[
     "rte_eth_(allmulticast|promiscuous)_enable",
     "rte_eth_(rx|tx)_burst",
     "rte_eth_tx_queue_setup",
-    "rte_eth_stats_get",
     "rte_mempool_(avail|in_use)_count",
     "rte_pktmbuf_(alloc|chain|free|pool_create_by_ops)",
     "rte_strerror",
@@ -51,6 +49,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=LIBCLANG_PATH");
 
     let dpdk = probe_dpdk();
+    check_release(&dpdk.version);
     let flags = compiler_flags();
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     point_bindgen_at_libclang();
@@ -77,20 +76,29 @@ fn fail(what: &str, remedy: &str) -> ! {
 }
 
 fn probe_dpdk() -> pkg_config::Library {
-    let probe = pkg_config::Config::new()
-        .atleast_version(OLDEST)
-        .cargo_metadata(false)
-        .env_metadata(true)
-        .probe("libdpdk");
+    let probe = pkg_config::Config::new().cargo_metadata(false).env_metadata(true).probe("libdpdk");
     match probe {
         Ok(library) => library,
         Err(pkg_config::Error::Command { .. }) => {
             fail("pkg-config does not run", "Install it: apt install pkg-config")
         }
         Err(error) => fail(
-            &format!("DPDK {OLDEST} or newer was not found ({})", first_line(&error.to_string())),
+            &format!("DPDK was not found ({})", first_line(&error.to_string())),
             "Install it: apt install libdpdk-dev (or point PKG_CONFIG_PATH at libdpdk.pc)",
         ),
+    }
+}
+
+/// Refuses an unknown release, which may compile and still behave differently.
+fn check_release(version: &str) {
+    let (oldest, newest) = RELEASES.trim().split_once(' ').unwrap_or_default();
+    // The year and the month have two digits each, so releases sort as text.
+    let release = version.get(..newest.len()).unwrap_or_default();
+    if !(oldest..=newest).contains(&release) {
+        fail(
+            &format!("Holdfast supports DPDK {oldest} to {newest}, but found {version}"),
+            "Point PKG_CONFIG_PATH at another release, or run ./scripts/package on Debian",
+        );
     }
 }
 

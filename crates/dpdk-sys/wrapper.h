@@ -14,6 +14,7 @@
 #include <linux/if_packet.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 
@@ -429,6 +430,69 @@ holdfast_port_link(uint16_t port, int *up, uint32_t *speed_mbps)
 	*up = link.link_status == RTE_ETH_LINK_UP;
 	*speed_mbps = link.link_speed;
 	return rc;
+}
+
+/* The counters of a port. */
+struct holdfast_counters {
+	struct rte_eth_stats port;
+	/* The frames lost at the first receive queues. DPDK counts them for no others. */
+	uint64_t queue_lost[16];
+};
+
+#if RTE_VERSION >= RTE_VERSION_NUM(25, 11, 0, 0)
+/* Reads the queues' losses from the extended statistics, where their IDs change with the number of queues. */
+static inline int
+read_queue_losses(uint16_t port, struct holdfast_counters *counters)
+{
+	uint64_t ids[RTE_DIM(counters->queue_lost)];
+	struct rte_eth_xstat_name *names;
+	struct rte_eth_dev_info info;
+	char wanted[RTE_ETH_XSTATS_NAME_SIZE];
+	unsigned int queues = 0;
+	int id, room, rc;
+
+	rc = rte_eth_dev_info_get(port, &info);
+	if (rc != 0 || (*info.dev_flags & RTE_ETH_DEV_AUTOFILL_QUEUE_XSTATS) == 0)
+		return rc;
+	room = rte_eth_xstats_get_names(port, NULL, 0);
+	if (room <= 0)
+		return room;
+	names = calloc(room, sizeof(*names));
+	if (names == NULL)
+		return -ENOMEM;
+
+	/* DPDK lists the queues in order. */
+	rc = rte_eth_xstats_get_names(port, names, room);
+	for (id = 0; id < RTE_MIN(rc, room) && queues < RTE_DIM(ids); id++) {
+		snprintf(wanted, sizeof(wanted), "rx_q%u_errors", queues);
+		if (strcmp(names[id].name, wanted) == 0)
+			ids[queues++] = id;
+	}
+	free(names);
+
+	if (queues > 0)
+		rc = rte_eth_xstats_get_by_id(port, ids, counters->queue_lost, queues);
+	return RTE_MIN(rc, 0);
+}
+#else
+static inline int
+read_queue_losses(uint16_t port __rte_unused, struct holdfast_counters *counters)
+{
+	memcpy(counters->queue_lost, counters->port.q_errors,
+		RTE_MIN(sizeof(counters->queue_lost), sizeof(counters->port.q_errors)));
+	return 0;
+}
+#endif
+
+/* Reads the counters of a started port. Returns 0 or a negative errno. */
+static inline int
+holdfast_port_counters(uint16_t port, struct holdfast_counters *counters)
+{
+	int rc;
+
+	memset(counters, 0, sizeof(*counters));
+	rc = rte_eth_stats_get(port, &counters->port);
+	return rc != 0 ? rc : read_queue_losses(port, counters);
 }
 
 /* Removes a port's flow rules, which only some drivers would keep, and stops it. 0 or a negative errno. */

@@ -2,9 +2,9 @@
 //!
 //! The driver has no interrupts and does not expose its sockets, but a thread that polls them for
 //! readability wakes up when a frame arrives. The sockets also count the frames that the kernel
-//! drops when a receive ring is full, which the driver does not report.
+//! drops when a receive ring is full, which the driver does not report for each queue.
 
-use crate::error::c_string;
+use crate::error::{DpdkError, c_string};
 use crate::{Port, PortStatistics, Started};
 use holdfast_dpdk_sys as sys;
 use std::cell::Cell;
@@ -76,24 +76,29 @@ impl SocketDrops {
         Self(sockets)
     }
 
-    /// Forgets the new drops at the backup links of a bond, which nobody reads.
-    pub fn skip_backups(&self, port: &Port<Started>) {
-        for socket in self.0.iter().filter(|socket| port.is_backup(&socket.link)) {
-            take_drops(socket.descriptor);
-        }
-    }
-
-    /// Adds the frames that the kernel dropped at a port's packet sockets to the counters that the
-    /// DPDK driver has reported.
-    pub fn add_to(&self, statistics: &mut PortStatistics) {
+    /// Reads the port's counters, and adds the frames that the kernel dropped at its packet sockets.
+    ///
+    /// # Errors
+    /// Returns [`DpdkError::Refused`] if a driver does not answer.
+    pub fn statistics(&self, port: &Port<Started>) -> Result<PortStatistics, DpdkError> {
+        // From DPDK 25.11, the driver also reads and resets the kernel's counters, but reports only
+        // their sum. Reading them first keeps the drops of each queue.
         for socket in &self.0 {
-            let dropped = socket.dropped.get() + take_drops(socket.descriptor);
-            socket.dropped.set(dropped);
-            statistics.rx_missed += dropped;
-            if let Some(lost) = statistics.rx_queue_lost.get_mut(socket.queue) {
-                *lost += dropped;
+            let new = take_drops(socket.descriptor);
+            // Nobody reads the backup links of a bond.
+            if !port.is_backup(&socket.link) {
+                socket.dropped.set(socket.dropped.get() + new);
             }
         }
+
+        let mut statistics = port.statistics()?;
+        for socket in &self.0 {
+            statistics.rx_missed += socket.dropped.get();
+            if let Some(lost) = statistics.rx_queue_lost.get_mut(socket.queue) {
+                *lost += socket.dropped.get();
+            }
+        }
+        Ok(statistics)
     }
 }
 

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Builds the static DPDK of the packages from Debian's source package. Sourced after common.sh, never run.
+# Builds the static DPDK of the packages from Debian's source package, and compiles against Debian's newest DPDK. Sourced
+# after common.sh, never run.
 
 # The Debian release whose DPDK is used. Debian follows an LTS branch, and adds security fixes.
 DPDK_DEBIAN=13
@@ -14,7 +15,7 @@ DPDK_STATIC_PACKAGES=(libbpf-dev libibverbs-dev libxdp-dev)
 DPDK_LIBRARY_PACKAGES=("${DPDK_STATIC_PACKAGES[@]}" libelf-dev libnl-3-dev libnl-route-3-dev libnuma-dev zlib1g-dev)
 DPDK_LINK='-l:libxdp.a -l:libbpf.a -l:libmlx4.a -l:libmlx5.a -l:libibverbs.a -lelf -lnl-route-3 -lnl-3 -lnuma -lz -lm -lgcc -lc'
 
-# dpdk_apt DIRECTORY COMMAND...: runs apt-get or apt-cache with private lists of Debian's source packages.
+# dpdk_apt DIRECTORY COMMAND...: runs apt-get or apt-cache with private lists of Debian's packages.
 dpdk_apt() {
   "$2" -qq -o Dir::Etc::sourcelist=- -o "Dir::Etc::sourceparts=$1/sources" -o "Dir::State::lists=$1/lists" \
     -o "Dir::Cache=$1" -o APT::Sandbox::User=root "${@:3}"
@@ -128,4 +129,31 @@ use_static_dpdk() {
   fi
   describe_dpdk "$STATIC_DPDK" "$version" "$root"
   export PKG_CONFIG_PATH=$STATIC_DPDK/pkgconfig
+}
+
+# unpack_testing_dpdk DIRECTORY: unpacks the headers from Debian testing, and describes them in DIRECTORY/libdpdk.pc.
+unpack_testing_dpdk() (
+  local sources mirror description
+  sources=$(debian_sources) && mirror=$(grep -v '^#' "$sources" | grep -oE '[a-z+]+://[^ ]+' | grep -vm1 security) || exit
+  mkdir -p "$1/sources" "$1/lists/partial" && cd "$1" && rm -rf root ./*.deb || exit
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror testing main" >sources/testing.list
+  dpdk_apt "$1" apt-get update && dpdk_apt "$1" apt-get download libdpdk-dev/testing &&
+    dpkg-deb --extract libdpdk-dev_*.deb root || exit
+
+  # Nothing is linked, so the libraries and their dependencies are left out.
+  description=$(cat root/usr/lib/*/pkgconfig/libdpdk-libs.pc) || exit
+  sed "/^Libs/d; /^Requires/d; s|^prefix=|&$1/root|" <<<"$description" >libdpdk.pc
+)
+
+# compile_with_newest_dpdk: compiles all code that uses DPDK's headers. Debian testing follows the newest LTS release.
+compile_with_newest_dpdk() {
+  local work=$TARGET/newest-dpdk flags
+  install_packages "${BUILD_PACKAGES[@]}" debian-archive-keyring
+  step "headers from Debian testing" unpack_testing_dpdk "$work"
+
+  export PKG_CONFIG_PATH=$work
+  read -ra flags <<<"$(pkg-config --cflags libdpdk)"
+  step "mock NIC" cc -fsyntax-only -Werror=implicit-function-declaration "${flags[@]}" crates/testbed/src/mock_nic.c
+  step "bindings for DPDK $(pkg-config --modversion libdpdk)" \
+    cargo check --locked --target-dir "$work/target" -p holdfast-dpdk-wrap
 }

@@ -10,8 +10,6 @@ CRATES_DISK_MIB=300
 TOOLS_DISK_MIB=2400
 # The space that replaces the last of these once the libraries are installed.
 UPGRADE_DISK_MIB=500
-# The oldest DPDK that crates/dpdk-sys accepts.
-OLDEST_DPDK=21.11
 # How long to wait for automatic updates to release apt's lists.
 LISTS_WAIT_S=600
 
@@ -171,7 +169,6 @@ update_lists() {
 get_rust() {
   local wanted suffix
   wanted=$(oldest_rust)
-  update_lists
 
   find_rust
   if command -v rustup >/dev/null || (use_toolchain) &>/dev/null; then
@@ -195,7 +192,7 @@ get_rust() {
 }
 
 get_libraries() {
-  offers_version libdpdk-dev "$OLDEST_DPDK" || die "apt offers no libdpdk-dev $OLDEST_DPDK or later. $BUILD_ELSEWHERE"
+  offers_version libdpdk-dev 0 || die "apt offers no libdpdk-dev. $BUILD_ELSEWHERE"
   install_packages ca-certificates "${BUILD_PACKAGES[@]}" "${PACKAGE_PACKAGES[@]}"
 }
 

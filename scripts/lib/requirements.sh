@@ -147,3 +147,16 @@ need_arm64_rust() {
   problem=$(arm64_rust_problem)
   [ -z "$problem" ] || die "$problem"
 }
+
+# need_known_dpdk WAY-OUT: refuses an unsupported DPDK, which is the installed one or else the one that apt offers.
+need_known_dpdk() {
+  local oldest newest found
+  read -r oldest newest <crates/dpdk-sys/releases.txt
+  found=$(pkg-config --modversion libdpdk 2>/dev/null) ||
+    found=$(LC_ALL=C apt-cache policy libdpdk-dev 2>/dev/null | grep Candidate:) || true
+  # A missing DPDK is reported with the other missing packages.
+  [[ $found =~ [0-9]{2}\.[0-9]{2} ]] || return 0
+  found=${BASH_REMATCH[0]}
+  [[ ${found/./} -ge ${oldest/./} && ${found/./} -le ${newest/./} ]] ||
+    die "this system has DPDK $found, but Holdfast supports $oldest to $newest. $1"
+}

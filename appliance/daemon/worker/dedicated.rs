@@ -148,10 +148,7 @@ impl DedicatedPort {
         if !self.is_usable() {
             return None;
         }
-        let mut statistics = self.port.statistics().ok()?;
-        self.socket_drops.skip_backups(&self.port);
-        self.socket_drops.add_to(&mut statistics);
-        Some(statistics)
+        self.socket_drops.statistics(&self.port).ok()
     }
 
     /// Sets the filters for the virtual MAC addresses. A closed port gets them when it is reopened.

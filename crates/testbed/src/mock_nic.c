@@ -17,6 +17,7 @@
 #include <pthread.h>
 #include <rte_ethdev.h>
 #include <rte_flow.h>
+#include <rte_version.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <sys/socket.h>
@@ -509,15 +510,32 @@ static void collect_socket_drops(uint16_t id)
 
 int rte_eth_stats_get(uint16_t id, struct rte_eth_stats *stats)
 {
-	int code = REAL(rte_eth_stats_get)(id, stats);
+	int code;
 
 	wait_for_mailbox(id);
 	if (imitated_driver(id) != NULL)
 		collect_socket_drops(id);
 
+	code = REAL(rte_eth_stats_get)(id, stats);
+	if (!quirk(id, "net_ixgbe") && !quirk(id, "net_ixgbe_vf"))
+		stats->imissed += ports[id].missed;
+#if RTE_VERSION < RTE_VERSION_NUM(25, 11, 0, 0)
 	if (quirk(id, "net_ixgbe"))
 		stats->q_errors[0] += ports[id].missed;
-	else if (!quirk(id, "net_ixgbe_vf"))
-		stats->imissed += ports[id].missed;
+#endif
+	return code;
+}
+
+/* From DPDK 25.11, the queues' errors are extended statistics. */
+int rte_eth_xstats_get_by_id(uint16_t id, const uint64_t *ids, uint64_t *values, unsigned count)
+{
+	int code = REAL(rte_eth_xstats_get_by_id)(id, ids, values, count);
+	uint64_t first_queue;
+
+	if (ids == NULL || !quirk(id, "net_ixgbe") || rte_eth_xstats_get_id_by_name(id, "rx_q0_errors", &first_queue) != 0)
+		return code;
+	for (int at = 0; at < code; at++)
+		if (ids[at] == first_queue)
+			values[at] += ports[id].missed;
 	return code;
 }

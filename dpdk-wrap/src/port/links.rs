@@ -211,19 +211,21 @@ impl PhysicalLink {
     }
 
     fn add_counters(&self, port: u16, sum: &mut PortStatistics) -> Result<(), DpdkError> {
-        let mut raw = sys::rte_eth_stats::default();
+        let mut counters = sys::holdfast_counters::default();
         // SAFETY: a started port, and a place for the answer.
-        let code = unsafe { sys::rte_eth_stats_get(self.id, &raw mut raw) };
+        let code = unsafe { sys::holdfast_port_counters(self.id, &raw mut counters) };
         check(code, "rte_eth_stats_get", &self.name)?;
+
+        let sys::holdfast_counters { port: mut raw, mut queue_lost } = counters;
         if self.hides_losses {
-            raw.imissed += raw.q_errors.iter_mut().map(std::mem::take).sum::<u64>();
+            raw.imissed += queue_lost.iter_mut().map(std::mem::take).sum::<u64>();
         }
 
         // Nobody reads a backup link, so its rings always overflow.
         let before = self.missed_before.swap(raw.imissed, Ordering::Relaxed);
         if !self.is_backup(port) {
             self.missed.fetch_add(raw.imissed.saturating_sub(before), Ordering::Relaxed);
-            sum.rx_queue_lost.iter_mut().zip(raw.q_errors).for_each(|(sum, lost)| *sum += lost);
+            sum.rx_queue_lost.iter_mut().zip(queue_lost).for_each(|(sum, lost)| *sum += lost);
         }
 
         sum.rx_packets += raw.ipackets;

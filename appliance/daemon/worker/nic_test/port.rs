@@ -120,9 +120,8 @@ impl TestedPort {
 
     /// Returns the losses that a member would count.
     pub(super) fn losses(&mut self) -> u64 {
-        let statistics = self.timings.of("statistics", || self.port.statistics());
-        let mut statistics = statistics.unwrap_or_default();
-        self.socket_drops.add_to(&mut statistics);
+        let statistics = self.timings.of("statistics", || self.socket_drops.statistics(&self.port));
+        let statistics = statistics.unwrap_or_default();
         statistics.rx_missed.saturating_add(statistics.rx_no_buffer)
     }
 
