@@ -32,6 +32,7 @@ mod cipher_groups;
 mod dedicated;
 mod idle;
 pub mod nic_test;
+mod packet_interfaces;
 mod pools;
 mod port_monitor;
 mod ports;
@@ -137,6 +138,16 @@ pub enum WorkerError {
     /// A kernel interface cannot be shared.
     #[error("cannot share the interface {interface} with the kernel: {source}")]
     Shared {
+        /// The name of the interface.
+        interface: String,
+        /// The step that failed, with the system's error.
+        source: io::Error,
+    },
+    /// The interface of a `net_af_packet` port cannot be prepared.
+    #[error(
+        "cannot prepare the interface {interface} for net_af_packet: {source}; check that it exists, and that the daemon has CAP_NET_ADMIN"
+    )]
+    Dedicated {
         /// The name of the interface.
         interface: String,
         /// The step that failed, with the system's error.
@@ -531,6 +542,11 @@ impl WorkerSet {
     /// Returns the name of each link of a bond, and whether it works.
     pub fn bond_links(&self, side: Side) -> &[(String, bool)] {
         self.snapshot(side).map_or(&[], |it| &it.link.bond)
+    }
+
+    /// Returns the interfaces below dedicated ports that refuse to stop merging frames.
+    pub fn merging_interfaces(&self) -> impl Iterator<Item = &String> {
+        self.monitors.iter().flatten().flat_map(|it| &it.last().link.merging)
     }
 
     fn snapshot(&self, side: Side) -> Option<&PortSnapshot> {

@@ -156,6 +156,7 @@ fn assert_replies_only_with_lease() {
     for (end, address) in [("peer-out", "198.51.100.10/24"), ("peer-in", "192.0.2.11/24")] {
         assert!(succeeds(&["ip", "address", "add", address, "dev", end]));
     }
+    assert!(succeeds(&["ethtool", "--offload", "in0", "gro", "on"]));
     let lease = LeaseCell::new();
     let (wake, woken) = mpsc::channel();
     let plan = WorkerOptions {
@@ -181,6 +182,9 @@ fn assert_replies_only_with_lease() {
     println!("started in {:?}", started_at.elapsed());
     publisher.publish(Arc::new(tables(&set)));
     assert!(Side::ALL.iter().all(|&side| set.link_up(side)));
+    let prepared = "ethtool --show-offload in0 | grep 'generic-receive-offload: off' && \
+                    ip link show in0 | grep 'qdisc pfifo '";
+    assert!(succeeds(&["sh", "-c", prepared]), "the interface is not prepared");
 
     assert!(!answers(COMMON, 1), "answers without a lease");
     assert!(punted_arp(&set, &woken), "a standby's controller sees ARP");

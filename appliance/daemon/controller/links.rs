@@ -100,6 +100,7 @@ impl Controller {
             });
         seen.missing.extend(self.waits.missing_addresses().map(Problem::listen_address_missing));
         seen.missing.extend(absent);
+        seen.failures.extend(self.parts.workers.merging_interfaces().map(Problem::lro_enabled));
         for fault in self.parts.transport.lane_faults() {
             match fault {
                 LaneFault::Marks { member, link } => {

@@ -54,6 +54,7 @@ fn open(plan: &Plan) -> Result<[TestedPort; 2], WorkerError> {
     let (configs, dpdk) = (plan.ports(), plan.dpdk());
     let demand = Demand::new(configs.each_ref(), None, &dpdk).map_err(DpdkError::from)?;
     let devices = [ports::device(&plan.first)?, ports::device(&plan.second)?];
+    super::packet_interfaces::prepare(&devices)?;
 
     let began = Instant::now();
     let Pools { eal, packets, layout, .. } = Pools::start(&demand, &dpdk, devices.to_vec())?;

@@ -71,6 +71,8 @@ pub(super) struct LinkState {
     pub(super) is_up: bool,
     /// The name of each link of a bond, and whether it works.
     pub(super) bond: Vec<(String, bool)>,
+    /// The kernel interfaces below a dedicated port that refuse to stop merging frames.
+    pub(super) merging: Vec<String>,
 }
 
 /// The latest observations of a port.

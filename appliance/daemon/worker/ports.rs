@@ -1,6 +1,7 @@
 //! Opens and starts the ports.
 
 use super::dedicated::DedicatedPort;
+use super::packet_interfaces::{self, PacketInterfaces};
 use super::pools::Pools;
 use super::port_monitor::{LinkState, PortCondition, PortControl};
 use super::shared::{self, ClaimsThread, SharedPort};
@@ -60,6 +61,7 @@ pub(super) struct OpenPort {
     interface: Option<String>,
     /// The kernel interfaces below the port or its bond, as they were when the port was started.
     identities: Vec<InterfaceIdentity>,
+    packet_interfaces: PacketInterfaces,
     /// The workers, once they have the queues.
     pub(super) users: PortUsers,
 }
@@ -78,6 +80,7 @@ impl OpenPort {
             mac,
             interface: interface.map(str::to_owned),
             identities,
+            packet_interfaces: PacketInterfaces::new(),
             users: PortUsers::default(),
         }
     }
@@ -152,6 +155,7 @@ impl PortControl for OpenPort {
         };
         // Drivers on top of a kernel interface report a lost link late or never.
         state.is_up &= self.interface.as_deref().is_none_or(kernel_link_up);
+        state.merging = self.packet_interfaces.review(now);
         state
     }
 
@@ -251,6 +255,7 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         all.push(device(&port.device)?);
     }
     all.extend(local.clone());
+    packet_interfaces::prepare(&all)?;
     let pools = Pools::start(&demand, &plan.dpdk, all)?;
     let Pools { eal, packets: pool, long, layout, .. } = pools;
     let options_of = |mtu: Option<u16>, device: &Device| {
@@ -277,7 +282,10 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
             start(port, &device, &options_of(config.mtu, &device), pool, long)?;
         let below = plan.dpdk.devices.iter().filter_map(|it| it.parse::<Device>().ok());
         let links = below.filter(|it| device.bond_members().any(|link| link == it.port_name()));
-        port.identities.extend(links.filter_map(|it| InterfaceIdentity::of(it.interface()?)));
+        for link in links {
+            port.identities.extend(link.interface().and_then(InterfaceIdentity::of));
+            port.packet_interfaces.add(&link);
+        }
         Ok((
             port,
             queues.into_iter().map(|it| AnyQueue::Dpdk(it.with_long_buffers(long))).collect(),
@@ -353,7 +361,9 @@ fn start(
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
     let links: Vec<String> = device.bond_members().collect();
     let handle = Handle::Dpdk(DedicatedPort::new(handle, &links, long));
-    Ok((OpenPort::new(mac, handle, device.interface()), queues))
+    let mut port = OpenPort::new(mac, handle, device.interface());
+    port.packet_interfaces.add(device);
+    Ok((port, queues))
 }
 
 /// Returns a warning if the interface of an AF_XDP port has more receive queues than the port

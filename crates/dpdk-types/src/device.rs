@@ -63,6 +63,11 @@ impl Device {
         self.arguments.split(',').find_map(|argument| argument.strip_prefix("iface="))
     }
 
+    /// Returns the kernel interface of a `net_af_packet` device, and `None` for other drivers.
+    pub fn packet_interface(&self) -> Option<&str> {
+        self.interface().filter(|_| self.name.starts_with("net_af_packet"))
+    }
+
     /// Makes a `net_af_packet` device send through the kernel interface's qdisc, unless its
     /// arguments set `qdisc_bypass`.
     ///

@@ -1,5 +1,6 @@
 //! Requests to the kernel's routing netlink. They can block for a long time.
 
+pub(crate) mod features;
 mod kernel_route;
 mod next_hops;
 mod route;
@@ -167,6 +168,10 @@ impl Link {
 
     pub(crate) fn is_ethernet(&self) -> bool {
         half_at(&self.0, 2) == libc::ARPHRD_ETHER
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        word_at(&self.0, 8) & libc::IFF_UP as u32 != 0
     }
 
     pub(crate) fn index(&self) -> u32 {

@@ -2,14 +2,13 @@
 //!
 //! Large receive offload (LRO) is kept off, as Linux does on an interface that forwards packets.
 //! LRO loses the size of the segments that it merges, so they cannot be restored for a tunnel. The
-//! kernel's own merging (GRO) keeps the size. LRO stays off after the daemon has ended, because each
-//! change can reset the NIC.
+//! kernel's own merging (GRO) keeps the size, so a shared interface may use it. DPDK's
+//! `net_af_packet` truncates merged frames, so its interfaces lose GRO too. The offloads stay off after
+//! the daemon has ended, because each change can reset the NIC.
 
-use crate::sys::{Ethtool, ethtool};
+use crate::netlink::features;
 use std::fs;
 
-/// `ETH_FLAG_LRO` of `linux/ethtool.h`.
-const LRO: u32 = 1 << 15;
 /// The limit on the interfaces of one stack, which is that of a bridge's ports.
 const STACK_MAX: usize = 1_024;
 
@@ -39,33 +38,61 @@ pub(crate) fn stack(interface: &str) -> Vec<String> {
     all
 }
 
-/// The state of LRO on an interface and on those below it.
-#[derive(Debug, Default)]
-pub struct Lro {
-    /// The interfaces on which LRO stays on. They are not asked again, which could reset them.
+/// The state of the unwanted offloads on some interfaces and on those below them.
+#[derive(Debug)]
+pub struct Offloads {
+    unwanted: &'static [&'static str],
+    /// The interfaces on which one stays on. They are not asked again, which could reset them.
     pub refusing: Vec<String>,
 }
 
-impl Lro {
-    /// Turns LRO off, and returns the interfaces that were changed. It can block for a long time.
-    pub fn turn_off(&mut self, interface: &str) -> Vec<String> {
-        self.turn_off_with(stack(interface), |name, request| ethtool(name, request).unwrap_or(0))
+impl Offloads {
+    /// Returns the initial state for an interface that is shared with the kernel.
+    #[must_use]
+    pub const fn shared() -> Self {
+        Self { unwanted: &["rx-lro"], refusing: Vec::new() }
+    }
+
+    /// Returns the initial state for the interfaces of a `net_af_packet` port.
+    #[must_use]
+    pub const fn dedicated() -> Self {
+        Self { unwanted: &["rx-lro", "rx-gro", "rx-gro-hw"], refusing: Vec::new() }
+    }
+
+    /// Turns the offloads off, and returns the interfaces that were changed. It can block for a long
+    /// time.
+    pub fn turn_off(&mut self, interfaces: &[&str]) -> Vec<String> {
+        let names = interfaces.iter().copied().flat_map(stack).collect();
+        // A missing interface has no features, and a refusal shows in the features that stay on.
+        self.turn_off_with(
+            names,
+            |name| features::active(name).unwrap_or_default(),
+            |name, unwanted| _ = features::turn_off(name, unwanted),
+        )
     }
 
     fn turn_off_with(
         &mut self,
         mut names: Vec<String>,
-        ask: impl Fn(&str, Ethtool) -> u32,
+        active: impl Fn(&str) -> Vec<String>,
+        turn_off: impl Fn(&str, &[String]),
     ) -> Vec<String> {
-        let is_on = |name: &String| ask(name, Ethtool::GetFlags) & LRO != 0;
-        names.retain(is_on);
+        let unwanted = self.unwanted;
+        let unwanted_on = |name: &str| {
+            let mut found = active(name);
+            found.retain(|it| unwanted.contains(&it.as_str()));
+            found
+        };
+
+        names.retain(|name| !unwanted_on(name).is_empty());
         for name in names.iter().filter(|it| !self.refusing.contains(it)) {
-            let flags = ask(name, Ethtool::GetFlags);
-            if flags & LRO != 0 {
-                ask(name, Ethtool::SetFlags(flags & !LRO));
+            // A change of an upper interface may have reached this one.
+            let found = unwanted_on(name);
+            if !found.is_empty() {
+                turn_off(name, &found);
             }
         }
-        (self.refusing, names) = names.into_iter().partition(is_on);
+        (self.refusing, names) = names.into_iter().partition(|name| !unwanted_on(name).is_empty());
         names
     }
 }
@@ -86,18 +113,25 @@ mod tests {
 
     #[test]
     fn lro_is_turned_off_whenever_it_is_on_and_a_refusing_nic_is_asked_once() {
-        let (flags, refusals, mut lro) = (Cell::new(0), Cell::new(0), Lro::default());
-        let driver = |name: &str, request| match (name, request) {
-            ("eth0", Ethtool::GetFlags) => flags.get(),
-            ("eth0", Ethtool::SetFlags(new)) => flags.replace(new),
-            (_, Ethtool::GetFlags) => LRO,
-            (_, Ethtool::SetFlags(_)) => refusals.replace(refusals.get() + 1),
+        let (has_lro, refusals, mut offloads) = (Cell::new(true), Cell::new(0), Offloads::shared());
+        let active = |name: &str| {
+            let lro = (name == "eth1" || has_lro.get()).then_some("rx-lro");
+            lro.into_iter().chain(["rx-gro"]).map(str::to_owned).collect::<Vec<_>>()
         };
+        let turn_off = |name: &str, asked: &[String]| {
+            assert_eq!(asked, ["rx-lro"]);
+            match name {
+                "eth0" => has_lro.set(false),
+                _ => refusals.set(refusals.get() + 1),
+            }
+        };
+
         for _ in 0..2 {
-            flags.set(LRO | 0x100);
-            assert_eq!(lro.turn_off_with(vec!["eth0".into(), "eth1".into()], driver), ["eth0"]);
-            assert_eq!(lro.refusing, ["eth1"]);
-            assert_eq!((flags.get(), refusals.get()), (0x100, 1));
+            has_lro.set(true);
+            let names = vec!["eth0".into(), "eth1".into()];
+            assert_eq!(offloads.turn_off_with(names, active, turn_off), ["eth0"]);
+            assert_eq!(offloads.refusing, ["eth1"]);
+            assert_eq!((has_lro.get(), refusals.get()), (false, 1));
         }
     }
 }

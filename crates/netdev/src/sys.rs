@@ -128,29 +128,6 @@ fn offer(tun: &OwnedFd, offloads: u32) -> io::Result<usize> {
     checked(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) })
 }
 
-/// A request about an interface's offloads.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Ethtool {
-    GetFlags,
-    SetFlags(u32),
-}
-
-/// Sends a request of `linux/ethtool.h`, and returns the flags.
-pub(crate) fn ethtool(name: &str, request: Ethtool) -> io::Result<u32> {
-    let mut value: [u32; 2] = match request {
-        Ethtool::GetFlags => [0x25, 0],
-        Ethtool::SetFlags(flags) => [0x26, flags],
-    };
-    let socket = std::os::unix::net::UnixDatagram::unbound()?;
-    let mut request = [0_u8; size_of::<libc::ifreq>()];
-    request[..libc::IFNAMSIZ - 1].iter_mut().zip(name.bytes()).for_each(|(to, from)| *to = from);
-    let address = value.as_mut_ptr().expose_provenance().to_ne_bytes();
-    request[libc::IFNAMSIZ..][..address.len()].copy_from_slice(&address);
-    // SAFETY: both commands use one `ifreq`, and the two words of `value` to which it points.
-    checked(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, request.as_mut_ptr()) })?;
-    Ok(value[1])
-}
-
 /// Sends up to [`BURST`] messages with one system call, and returns how many were sent.
 pub(crate) fn send_batch<'a>(
     socket: &OwnedFd,

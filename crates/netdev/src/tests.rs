@@ -1,5 +1,6 @@
 //! Tests against the kernel. Each has a veth pair in a network namespace of its own, and needs root.
 
+mod dedicated;
 mod esp;
 mod fanout;
 mod host;

@@ -323,9 +323,6 @@ impl Topology {
         batch += &self.link("mgmt", [0x02, 0x68, 0x66, 0x00, number, 0x03], mgmt);
         let _ = writeln!(batch, "addr add {}/24 dev mgmt", management_address(number));
         namespace.ip_batch(&batch)?;
-        for port in ["outside", "inside"] {
-            add_transmit_queue(namespace, port)?;
-        }
         self.plug(out, "outside")?;
         self.plug(inner, "inside")?;
         self.plug(mgmt, "management")
@@ -437,14 +434,6 @@ fn offloads_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError>
 /// virtual network, but cannot handle segments larger than a frame.
 fn segmentation_offloads_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["ethtool", "-K", device, "tso", "off", "gso", "off"]).map(drop)
-}
-
-/// Gives a port a transmit queue, like a real NIC. Without a queue, a frame that the link rejects
-/// stays in the sender's ring and is retried, and a capture at that end sees every attempt. The
-/// frames behind it would then be sent when the link returns, even if another member is the owner
-/// by then.
-pub(crate) fn add_transmit_queue(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
-    namespace.run(&["tc", "qdisc", "add", "dev", device, "root", "pfifo"]).map(drop)
 }
 
 fn nth<'a>(

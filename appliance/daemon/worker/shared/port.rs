@@ -47,7 +47,7 @@ impl SharedPort {
             self.next_bond_review = now.plus_ms(BOND_REVIEW_MS);
             self.bond = bond_links(&self.name);
         }
-        LinkState { condition: PortCondition::Open, is_up: true, bond: self.bond.clone() }
+        LinkState { is_up: true, bond: self.bond.clone(), ..LinkState::default() }
     }
 
     pub(in crate::daemon::worker) fn statistics(&self) -> PortStatistics {

@@ -3,12 +3,12 @@
 //! The thread sends a report in each round, and the controller answers with its newest NAT table. One
 //! of each can wait, and neither side blocks.
 
-use crate::common::log;
 use crate::common::mailbox::{Mailbox, MailboxSender, mailbox};
+use crate::daemon::worker::packet_interfaces;
 use holdfast_api::Problem;
 use holdfast_datapath::{NatTable, SkippedPorts};
 use holdfast_member::HostReport;
-use holdfast_netdev::{Keeper, Lro};
+use holdfast_netdev::{Keeper, Offloads};
 use holdfast_packet::Side;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) struct Reporter {
     tables: Receiver<NatTable>,
     side: Side,
     own: Ipv4Addr,
-    lro: Lro,
+    lro: Offloads,
     /// The step that keeps failing in the thread's rounds.
     pub(super) failure: Option<Problem>,
     rounds: u8,
@@ -48,7 +48,7 @@ impl Reporter {
     pub(super) fn new(sides: &[Side], own: Ipv4Addr) -> (Self, Reports) {
         let ((to_controller, reports), (to_thread, tables)) = (mailbox(), sync_channel(1));
         let side = if sides.contains(&Side::Inside) { Side::Inside } else { Side::Outside };
-        let lro = Lro::default();
+        let lro = Offloads::shared();
         (
             Self { reports: to_controller, tables, side, own, lro, failure: None, rounds: 0 },
             Reports { reports, tables: to_thread },
@@ -57,11 +57,7 @@ impl Reporter {
 
     /// Turns LRO off. Even on the outside, one of its frames can stop a packet ring.
     pub(super) fn turn_lro_off(&mut self, interface: &str) {
-        for name in self.lro.turn_off(interface) {
-            log::info!(
-                "turned off large receive offload (LRO) on {name}, because its frames cannot be forwarded"
-            );
-        }
+        packet_interfaces::turn_off(&mut self.lro, &[interface]);
     }
 
     /// Ends a round in which `keeper` has applied the claims.

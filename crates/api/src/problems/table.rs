@@ -334,7 +334,7 @@ problems! {
         "peers do not reach the IPv6 networks on {interface}, because this machine does not forward IPv6",
         "upgrade to Linux 6.17, or set `net.ipv6.conf.all.forwarding = 1`; that makes the machine a router, so first set its firewall, and accept_ra = 2 on interfaces that need router advertisements";
     LroEnabled = lro_enabled(interface) about interface:
-        "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
+        "{interface} refuses to turn off a receive offload (LRO or GRO), so downloads through tunnels can stall",
         "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";
     /// A peer has used up its share of the NAT ports.
     NatShareExhausted = nat_share_exhausted(what):

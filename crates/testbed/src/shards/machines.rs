@@ -5,7 +5,7 @@ use crate::impair::Link;
 use crate::member::Cluster;
 use crate::process::in_parallel;
 use crate::testbed::Testbed;
-use crate::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6, Topology, add_transmit_queue};
+use crate::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6, Topology};
 use std::fmt::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -61,8 +61,7 @@ pub(crate) fn add_ports(topology: &Topology, shard: u8) -> Result<(), TestbedErr
             machine.ip_batch(&format!(
                 "link add {port} index {index} up address {mac} type veth peer name {port}-end\n\
                  link set {port}-end master {device}-bridge up\n"
-            ))?;
-            add_transmit_queue(machine, &port)
+            ))
         })
     })
     .map(drop)

@@ -27,7 +27,7 @@ FROM_ETC = "alternatives group ld.so.cache nsswitch.conf os-release passwd proto
 USERS = {"holdfastd": "1400", "holdfast-guardian": "0", "holdfast-target": "1000", "holdfast-web": "0"}
 FIRST_USER_ID = 64_900
 OUTPUT_BYTES_MAX = 1 << 20
-WITHOUT_OFFLOADS = "ethtool -K {port} tx off tso off gso off gro off; tc qdisc replace dev {port} root pfifo"
+WITHOUT_OFFLOADS = "ethtool -K {port} tx off tso off gso off"
 BEGAN = time.monotonic()
 
 
