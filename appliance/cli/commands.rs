@@ -343,6 +343,7 @@ impl Arguments {
             Command::Cluster(ClusterCommand::Renew(_)) => "certificates_renew",
             Command::System(SystemCommand::Upgrade { .. }) => "system_upgrade",
             Command::System(SystemCommand::Rollback { .. }) => "system_rollback",
+            Command::System(SystemCommand::KernelArguments { .. }) => "system_kernel_arguments",
             Command::Store(store::StoreCommand::RotateKey { .. }) => "seal_key_rotate",
             _ => return self.cover(words, screen, run_service),
         };

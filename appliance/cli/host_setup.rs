@@ -23,6 +23,7 @@ pub(super) mod sharing;
 mod tuning;
 
 pub(crate) use detours::closed_by_upgrade;
+pub(super) use distribution::Distribution;
 pub use doctor::{Finding, Verdict, examine};
 pub(super) use doctor::{finding, hugepages_of_all, passed};
 pub(super) use nics::is_spare_nic;

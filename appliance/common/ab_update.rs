@@ -17,9 +17,12 @@
 //!   disk and read back;
 //! * the file is never mounted, and the partition only after it has matched the signed digest;
 //! * the only system that has passed its trial is never overwritten;
-//! * [`entries`], [`bundle`], [`table`] and [`trial`] are pure logic and do no I/O.
+//! * only the disk of the running system is changed;
+//! * [`arguments`], [`entries`], [`bundle`], [`table`] and [`trial`] are pure logic and do no I/O.
 
+mod arguments;
 mod boot;
+mod boot_disk;
 mod bundle;
 mod disk;
 mod downgrade;
@@ -32,6 +35,7 @@ mod trial;
 mod watch;
 
 pub(crate) use boot::Boot;
+pub(crate) use boot_disk::BootDisk;
 pub(crate) use downgrade::{FORBID_DOWNGRADE, check_downgrade};
 pub(crate) use entries::{Entry, next};
 pub(crate) use image::VerifiedImage;
@@ -40,8 +44,8 @@ pub(crate) use trial::{Trial, Verdict};
 pub(crate) use watch::TrialWatch;
 
 use crate::config::files::{BULK_BYTES_MAX, read_plain};
+use arguments::ArgumentError;
 use bundle::{SUPERBLOCK_BYTES, squashfs_length};
-use entries::Slot;
 use signature::Refusal;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -51,8 +55,6 @@ use tools::{run, sync_dir, write_synced};
 
 /// The directory on which a new appliance system image is mounted during an upgrade.
 const MOUNT: &str = "/run/holdfast-system";
-/// The directory in which udev lists partitions by label.
-const PARTITIONS: &str = "/dev/disk/by-partlabel";
 
 /// The reason why an upgrade or a rollback of the appliance's system image failed.
 #[derive(Debug, Error)]
@@ -107,6 +109,19 @@ pub(crate) enum SystemError {
     /// The disk does not have the appliance's layout, or did not store the data correctly.
     #[error("cannot install a second system on this disk: {0}")]
     Disk(String),
+    /// The same image was written to two disks of the machine.
+    #[error(
+        "{} is a copy of the boot disk {}, so the appliance would refuse to boot",
+        copy.display(),
+        own.display()
+    )]
+    CopiedDisk { own: PathBuf, copy: PathBuf },
+    /// The running system's boot entry is not the one that the next boot uses.
+    #[error("an upgrade or a rollback has not ended, so the next boot starts another system")]
+    OtherSystemIsNext,
+    /// The requested kernel command line is not acceptable.
+    #[error(transparent)]
+    Argument(#[from] ArgumentError),
     /// The second system partition is in the partition table, but the kernel has not detected it.
     #[error("the partition for upgrades was created, but the kernel has not detected it yet")]
     PartitionNotDetected,
@@ -154,6 +169,11 @@ impl SystemError {
                 "wait until `holdfast system status` shows the running system as kept, or run \
                  `holdfast system rollback` first"
             }
+            Self::CopiedDisk { .. } => "remove the copy, or erase it with `wipefs --all DISK`",
+            Self::OtherSystemIsNext => {
+                "try again when `holdfast system status` shows that the running system boots next"
+            }
+            Self::Argument(error) => error.next_action(),
             Self::PartitionNotDetected => "reboot the machine, then run the command again",
             Self::NoEntry(_) | Self::Disk(_) => {
                 "write a new appliance image to this disk; see docs/appliance.md"
@@ -183,16 +203,18 @@ pub(crate) fn install(
     let _lock = boot.lock()?;
     may_install(boot)?;
     let slot = boot.running.other();
-    if !partition(slot).exists() {
+    let mut boot_disk = BootDisk::of_this_machine()?;
+    if boot_disk.partition(slot.label()).is_err() {
         report("splitting the system partition to make room for a second system");
-        disk::split_system_partition(boot)?;
+        boot_disk = disk::split_system_partition(boot, &boot_disk)?;
     }
+    let partition = boot_disk.partition(slot.label())?;
     boot.record_level(running_level)?;
     report("writing the new system");
     // An interrupted upgrade may have left the partition mounted.
     let _not_mounted = run("umount", &[MOUNT]);
-    image.write_to(&partition(slot), || boot.remove_entries(slot))?;
-    let new = Mounted::new(&partition(slot))?;
+    image.write_to(partition, || boot.remove_entries(slot))?;
+    let new = Mounted::new(partition)?;
     let kernel = boot.kernel(slot);
     fs::create_dir_all(&kernel).map_err(|error| SystemError::file(&kernel, error))?;
     for name in ["vmlinuz", "initrd.img"] {
@@ -236,8 +258,21 @@ pub(crate) fn roll_back(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry
     Ok(other)
 }
 
-fn partition(slot: Slot) -> PathBuf {
-    Path::new(PARTITIONS).join(slot.label())
+/// Changes the running system's kernel command line from its next boot on, and returns its boot
+/// entry. The other system keeps its command line, so that it still boots after a mistake.
+pub(crate) fn change_arguments(
+    boot: &Boot,
+    set: &[String],
+    remove: &[String],
+) -> Result<Entry, SystemError> {
+    let _lock = boot.lock()?;
+    let mut entry = boot.current()?;
+    if next(&boot.entries()?) != Some(&entry) {
+        return Err(SystemError::OtherSystemIsNext);
+    }
+    entry.options = arguments::edit(&entry.options, set, remove)?;
+    boot.write_entry(&entry)?;
+    Ok(entry)
 }
 
 /// Returns the length of the squashfs at the start of a partition.

@@ -4,12 +4,13 @@ mod keys;
 
 use crate::cli::answer::{Answer, Outcome};
 use crate::cli::host_setup::network::HostNetwork;
-use crate::cli::host_setup::{self, Finding, Verdict, finding, passed, sharing};
+use crate::cli::host_setup::{self, Distribution, Finding, Verdict, finding, passed, sharing};
 use crate::cli::render::{escape, escape_lines, shell_word};
 use crate::cli::request::{self, call};
 use crate::cli::settings::{as_map, check_running, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
+use crate::common::ab_update::BootDisk;
 use crate::common::{clock, cpu, systemctl};
 use crate::config::Config;
 use crate::config::shards::socket_of;
@@ -45,6 +46,9 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
         findings.extend(host_setup::hugepages_of_all(file, &configs, root));
     } else {
         findings.extend(of_shards.map(|(_, finding)| finding));
+    }
+    if Distribution::of(root) == Distribution::Appliance {
+        findings.extend(of_boot_disk());
     }
     findings.extend(of_running_configuration(&shards.first(), &findings));
     match configs.first() {
@@ -85,6 +89,12 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     let answer = Answer::new(escape_lines(&text), &value)?;
     let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
     Ok(answer.degraded_unless(is_well))
+}
+
+/// Reports a second disk that would keep the appliance from booting again.
+fn of_boot_disk() -> Option<Finding> {
+    let error = BootDisk::of_this_machine().and_then(|disk| disk.check_unique()).err()?;
+    Some(finding("boot disk", Verdict::Fault, error.to_string(), error.next_action()))
 }
 
 /// Returns the findings of `holdfast config check` that are not among the `known` ones. A daemon that
@@ -177,8 +187,8 @@ fn of_member(socket: &Path, shard: u8) -> Vec<Finding> {
             Verdict::Advice,
             "holdfastd is not running, or you do not have permission to use its control socket",
             format!(
-                "run `systemctl enable --now {}`, or run this command as root",
-                daemon_unit(shard)
+                "run `{}`, or run this command as root",
+                Distribution::of(Path::new("/")).start(&daemon_unit(shard))
             ),
         )],
     }

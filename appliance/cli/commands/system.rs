@@ -1,4 +1,5 @@
-//! `holdfast system`: shows, verifies, upgrades and rolls back the system images on an appliance's disk.
+//! `holdfast system`: shows, verifies, upgrades and rolls back the system images on an appliance's disk,
+//! and changes their kernel arguments.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
@@ -6,7 +7,7 @@ use crate::cli::lists::Screen;
 use crate::cli::request;
 use crate::cli::stopping::may_stop;
 use crate::common::ab_update::{
-    self, Boot, Entry, Keyring, SystemError, Trial, Verdict, VerifiedImage, next,
+    self, Boot, BootDisk, Entry, Keyring, SystemError, Trial, Verdict, VerifiedImage, next,
 };
 use crate::common::programs::examples;
 use crate::config::Config;
@@ -66,6 +67,22 @@ pub(super) enum SystemCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Change this appliance's kernel boot parameters, from the next boot on.
+    ///
+    /// Upgrades keep the change. The previous release keeps its own parameters, so you can still
+    /// choose it in the boot menu after a mistake.
+    #[command(after_help = examples![
+        "holdfast system kernel-arguments console=ttyS1,115200",
+        "holdfast system kernel-arguments --remove isolcpus --remove nohz_full",
+    ])]
+    KernelArguments {
+        /// The parameters to set, as NAME or NAME=VALUE. Each replaces those of the same name.
+        #[arg(value_name = "PARAMETER", required_unless_present = "remove")]
+        arguments: Vec<String>,
+        /// Remove the parameters with this NAME, or only this NAME=VALUE. Can be repeated.
+        #[arg(long, value_name = "PARAMETER")]
+        remove: Vec<String>,
+    },
     /// Keep or roll back a release after its first boot. The appliance runs this command at every
     /// boot.
     #[command(hide = true)]
@@ -99,6 +116,7 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
         SystemCommand::Upgrade { file, force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
             ab_update::may_install(&boot).map_err(refused)?;
+            BootDisk::of_this_machine().and_then(|disk| disk.check_unique()).map_err(refused)?;
             report("verifying the system image");
             let image = verify(file, None)?;
             if let Some(warning) = check_downgrade(&boot, image.release())? {
@@ -142,6 +160,13 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
             restart()?;
             let text = format!("The machine is rebooting into {}.", release(&other));
             Answer::new(text, &json!({ "version": other.version, "release": other.release }))
+        }
+        SystemCommand::KernelArguments { arguments, remove } => {
+            let boot = Boot::of_this_machine().map_err(refused)?;
+            let entry = ab_update::change_arguments(&boot, arguments, remove).map_err(refused)?;
+            let text =
+                format!("From the next boot, the kernel command line is:\n{}", entry.options);
+            Answer::new(text, &json!({ "kernel_arguments": entry.options }))
         }
         SystemCommand::Trial { within } => trial(socket, Duration::from_secs(*within)),
     }

@@ -189,10 +189,7 @@ fn nics_of(traffic: &Traffic, root: &Path, shard: u8, prepare: &str) -> Vec<Find
     let drop_in = format!("systemd/system/holdfastd{template}.service.d/cards.conf");
     let is_granted = ["etc", "run"].iter().any(|it| root.join(it).join(&drop_in).exists());
     if !is_granted && addresses.iter().any(|address| nics::lacks_iommu(root, address)) {
-        let remedy = format!(
-            "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /etc/{drop_in} && \
-             systemctl daemon-reload"
-        );
+        let remedy = Distribution::of(root).allow_nics_without_iommu(&drop_in);
         let what = "a NIC has no IOMMU, and the systemd unit of holdfastd does not grant the \
             privileges that DPDK needs without one";
         findings.push(finding("iommu", Verdict::Fault, what, remedy));
@@ -249,7 +246,8 @@ fn real_time(root: &Path) -> Option<Finding> {
     }
     let file = "/etc/sysctl.d/99-holdfast-real-time.conf";
     let wanted = period.saturating_mul(95) / 100;
-    let remedy = format!("echo kernel.sched_rt_runtime_us={wanted} > {file} && sysctl -p {file}");
+    let setting = format!("kernel.sched_rt_runtime_us={wanted}");
+    let remedy = Distribution::of(root).set_sysctl(&setting, file);
     let what = format!(
         "{what}; under load the kernel may pause the controller thread of holdfastd and cause a failover"
     );
@@ -277,7 +275,7 @@ fn start(root: &Path, unit: &str) -> Finding {
         return passed(CHECK, format!("{unit} starts at boot"));
     }
     let what = format!("{unit} is not enabled, so it does not start at boot");
-    finding(CHECK, Verdict::Advice, what, format!("systemctl enable --now {unit}"))
+    finding(CHECK, Verdict::Advice, what, Distribution::of(root).start(unit))
 }
 
 /// Checks that the hugepages suffice for all shards together, and not only for each alone.

@@ -464,3 +464,26 @@ fn doctor_advises_the_commands_and_packages_of_the_machines_distribution() {
     machine.put("lib/firmware/intel/ice/ddp/ice.pkg.xz", "");
     assert!(advice().contains("xz -d < /lib/firmware/intel/ice/ddp/ice.pkg.xz"));
 }
+
+#[test]
+fn doctor_advises_no_change_to_the_read_only_system_of_the_appliance() {
+    let machine = Machine::new();
+    machine.put("etc/os-release", "ID=debian\n");
+    machine.put(distribution::APPLIANCE_UNIT, "");
+    machine.put("sys/devices/system/cpu/online", "0-3\n");
+    machine.put("proc/sys/kernel/sched_rt_period_us", "1000000\n");
+    machine.put("proc/sys/kernel/sched_rt_runtime_us", "500000\n");
+    machine.drive(OUTSIDE, "igb_uio");
+
+    let failed = failed_checks(&machine, "cpus = [1]");
+    for (check, start) in [
+        ("processors", "holdfast system kernel-arguments $(holdfast host kernel-arguments "),
+        ("iommu", "systemctl restart holdfast-appliance "),
+        ("real time", "sysctl kernel.sched_rt_runtime_us=950000 "),
+        ("clock", "systemctl start "),
+        ("start", "systemctl start "),
+    ] {
+        let is_advised = failed.iter().any(|it| it.0 == check && it.1.starts_with(start));
+        assert!(is_advised, "{check}: {failed:?}");
+    }
+}

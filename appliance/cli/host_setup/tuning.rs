@@ -1,6 +1,7 @@
 //! The `doctor` checks for throughput: hugepages, rings, holding buffers, and the placement of the
 //! workers.
 
+use super::distribution::Distribution;
 use super::doctor::{Finding, Verdict, finding, passed};
 use super::in_use::link_name;
 use super::nics::DEVICES;
@@ -280,8 +281,6 @@ impl<'a> Tuning<'a> {
         let what = format!(
             "the ENA NIC {nic} sends slowly without write combining, which the standard vfio-pci does not provide"
         );
-        let remedy = "bind the NIC to igb_uio, loaded with `modprobe igb_uio wc_activate=1`, or install the vfio-pci \
-            patch from Amazon's amzn-drivers repository";
-        advice("write combining", what, remedy)
+        advice("write combining", what, Distribution::of(self.root).enable_write_combining())
     }
 }

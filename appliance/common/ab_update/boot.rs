@@ -1,6 +1,7 @@
 //! Reads and writes the boot loader's partition.
 
 use super::SystemError;
+use super::boot_disk::{BootDisk, START};
 use super::entries::{Entry, Slot};
 use super::tools::{run, sync_dir, write_synced};
 use crate::config::files::{STATE_BYTES_MAX, read_text};
@@ -37,7 +38,8 @@ impl Boot {
     pub(crate) fn of_this_machine() -> Result<Self, SystemError> {
         let boot = Self::without_mounting().ok_or(SystemError::NoAppliance)?;
         if !boot.dir.join(ENTRIES).exists() {
-            run("mount", &["PARTLABEL=holdfast-start", "/boot"])?;
+            let disk = BootDisk::of_this_machine()?;
+            run("mount", &[disk.partition(START)?, boot.dir.as_path()])?;
         }
         Ok(boot)
     }

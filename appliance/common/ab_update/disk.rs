@@ -4,10 +4,10 @@
 use super::entries::{Entry, Slot};
 use super::table::{self, PartitionSplit};
 use super::tools::{run, run_with_input};
-use super::{Boot, SystemError, partition, system_bytes};
-use std::path::{Path, PathBuf};
+use super::{Boot, BootDisk, SystemError, system_bytes};
+use std::env;
+use std::path::Path;
 use std::process::Command;
-use std::{env, fs};
 
 /// The path of sfdisk below the root directory of a system.
 const SFDISK: &str = "usr/sbin/sfdisk";
@@ -48,15 +48,18 @@ impl Disk<'_> {
     }
 }
 
-/// Splits the system partition of a release 0.1 appliance in two while the system is running.
-pub(super) fn split_system_partition(boot: &Boot) -> Result<(), SystemError> {
-    let own = partition(Slot::First);
-    let path = disk_of(&own)?;
+/// Splits the system partition of a release 0.1 appliance in two while the system is running, and
+/// returns the disk with its new partition.
+pub(super) fn split_system_partition(
+    boot: &Boot,
+    before: &BootDisk,
+) -> Result<BootDisk, SystemError> {
+    let own = before.partition(Slot::First.label())?;
     // The running release may lack sfdisk, so use the system from which this program was started.
     let program = env::current_exe().unwrap_or_default();
     let root = program.ancestors().find(|root| root.join(SFDISK).exists());
-    let disk = Disk { path: &path, root: root.unwrap_or(Path::new("/")) };
-    let cut = disk.plan(system_bytes(&own)?)?;
+    let disk = Disk { path: &before.path, root: root.unwrap_or(Path::new("/")) };
+    let cut = disk.plan(system_bytes(own)?)?;
     // If power fails while the table is written, the kernel uses the backup GPT only with the `gpt`
     // option.
     let entry = boot.current()?;
@@ -64,22 +67,12 @@ pub(super) fn split_system_partition(boot: &Boot) -> Result<(), SystemError> {
         boot.write_entry(&Entry { options: format!("{} gpt", entry.options), ..entry })?;
     }
     disk.apply(&cut)?;
-    let path = path.display().to_string();
+    let path = before.path.display().to_string();
     let ((first, size), (second, ..)) = (cut.first, cut.second);
     run("resizepart", &[&path, &first.to_string(), &size.to_string()])?;
     run("partx", &["--add", "--nr", &second.to_string(), &path])?;
     run("udevadm", &["settle", "--timeout=30"])?;
-    if partition(Slot::Second).exists() { Ok(()) } else { Err(SystemError::PartitionNotDetected) }
-}
-
-/// Returns the disk device that contains a partition.
-fn disk_of(partition: &Path) -> Result<PathBuf, SystemError> {
-    let real = |path: &Path| fs::canonicalize(path).map_err(|error| SystemError::file(path, error));
-    let device = real(partition)?;
-    let block = Path::new("/sys/class/block").join(device.file_name().unwrap_or_default());
-    let disk = real(&block)?;
-    let disk = disk.parent().and_then(Path::file_name).map(|name| Path::new("/dev").join(name));
-    disk.ok_or_else(|| {
-        SystemError::Disk("the disk that contains the system partition was not found".to_owned())
-    })
+    let after = BootDisk::of_this_machine()?;
+    let is_detected = after.partition(Slot::Second.label()).is_ok();
+    if is_detected { Ok(after) } else { Err(SystemError::PartitionNotDetected) }
 }

@@ -4,7 +4,7 @@ use super::entries::{Entry, Slot, next};
 use super::image::tests::Builder;
 use super::table::split_partition;
 use super::trial::{Trial, Verdict};
-use super::{Boot, SystemError, install, may_install, roll_back};
+use super::{Boot, SystemError, change_arguments, install, may_install, roll_back};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -238,6 +238,19 @@ fn appliance_rollback_to_a_release_below_the_cluster_feature_level_is_refused() 
     assert_eq!(boot.current().unwrap().tries, None, "a refusal changes nothing");
     assert_eq!(boot.level_of(&Entry { version: 7, ..release_0_1_entry() }), None);
     assert_eq!(roll_back(&boot, Some(14)).unwrap(), release_0_1_entry());
+}
+
+#[test]
+fn appliance_kernel_arguments_change_only_for_a_kept_system_and_survive_an_upgrade() {
+    let (_directory, before, boot) = machine_on_trial();
+    let change = || change_arguments(&boot, &["nosmt".to_owned()], &[]);
+    assert!(matches!(change(), Err(SystemError::OtherSystemIsNext)));
+
+    boot.set_tries(None).unwrap();
+    let entry = change().unwrap();
+    assert_eq!(boot.current().unwrap(), entry);
+    assert!(entry.successor("0.3.0", &[]).options.ends_with(" systemd.hostname=m1 nosmt"));
+    assert_eq!(before.current().unwrap(), release_0_1_entry(), "the previous system still boots");
 }
 
 #[test]
