@@ -9,8 +9,10 @@
 
 mod monitor;
 mod nic;
+mod server;
 
 pub use nic::{NicModel, Side};
+pub use server::{OtherDisk, Server};
 
 use crate::error::TestbedError;
 use crate::member::Cluster;
@@ -20,8 +22,10 @@ use crate::testbed::Testbed;
 use crate::topology::management_address;
 use crate::wait::wait_until;
 use nic::{Slot, slots};
+use server::{UNPLUGGED, UNPLUGGED_SLOT};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -31,12 +35,14 @@ const EMULATOR: &str = "qemu-system-x86_64";
 const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
 /// The size of the virtual machine's disk. Like a real disk, the disk is larger than the image.
 const DISK: &str = "8G";
-/// The size of the virtual machine's second disk, which is used to copy files into the machine.
+/// The size of the disk that is used to copy files into the virtual machine.
 const TRANSFER_DISK: &str = "512M";
 /// The kernel options of the emulated machine. They disable CPU mitigations, which only slow an
 /// emulated CPU down, trust the TSC, which is the host's, and disable systemd's watchdogs, whose
 /// deadline a busy member can miss on half a host core.
 const KERNEL: &str = "mitigations=off tsc=reliable systemd.service_watchdogs=no";
+/// The file, beside the monitor's socket, with the output of a server's second serial port.
+const SECOND_SERIAL_LOG: &str = "ttyS1.log";
 /// The PCI slot of the management NIC.
 const MANAGEMENT_SLOT: u8 = 2;
 /// The timeout for waiting on the emulated virtual machine, which takes minutes to boot on half a
@@ -71,11 +77,11 @@ impl Machine {
         root: &Path,
         programs: &Path,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(testbed, cluster, number, nics, root, programs, |_| Ok(()))
+        Self::start_with(testbed, cluster, number, nics, root, programs, None)
     }
 
-    /// Builds the appliance's disk image and boots a virtual machine like [`Self::start`], but
-    /// calls `change` on the disk image before booting.
+    /// Builds the appliance's disk image and boots a virtual machine like [`Self::start`], with
+    /// the additional hardware of `server`.
     ///
     /// # Errors
     /// Fails if the image cannot be built or changed, or QEMU does not start.
@@ -86,7 +92,7 @@ impl Machine {
         nics: &[NicModel],
         root: &Path,
         programs: &Path,
-        change: impl FnOnce(&Path) -> Result<(), TestbedError>,
+        server: Option<Server>,
     ) -> Result<Self, TestbedError> {
         let dir = testbed.dir(&format!("machine-{number}"));
         let slots = slots(nics);
@@ -97,18 +103,40 @@ impl Machine {
         let disks = testbed.dir("disks");
         let mut script = Command::new(root.join("scripts/image"));
         script.args(["--kernel", KERNEL, "--programs"]).arg(programs);
-        finish("scripts/image", script.arg("--output").arg(&disks).arg(&dir), None)?;
+        let sector_bytes = server.map_or(Server::USUAL_SECTOR_BYTES, |it| it.sector_bytes);
+        script.arg("--sector-size").arg(sector_bytes.to_string());
+        script.arg("--output").arg(&disks).arg(&dir);
+        if server.is_some() {
+            let other = testbed.dir("other-machine");
+            symlink(&dir, &other).map_err(|e| TestbedError::file("create", &other, e))?;
+            script.arg(other);
+        }
+        finish("scripts/image", &mut script, None)?;
         let wires = slots.iter().flatten().map(|slot| (slot.side.name(), slot.tap_name()));
         testbed.topology.join_machine(number, &wires.collect::<Vec<_>>())?;
         let disk = disks.join(format!("machine-{number}.img"));
-        change(&disk)?;
+        if let Some(change) = server.and_then(|it| it.change) {
+            run("sh", &["-ec", change, "sh", &disk.display().to_string()])?;
+        }
         let transfer_disk = disks.join("stick");
         run("truncate", &["-s", DISK, &disk.display().to_string()])?;
         run("truncate", &["-s", TRANSFER_DISK, &transfer_disk.display().to_string()])?;
         let (console, monitor) = (dir.join("console.log"), dir.join("monitor"));
         let host = testbed.topology.member(number)?;
-        let command = command_line(number, [&disk, &transfer_disk], &monitor, &slots);
-        let process = Process::start(host, EMULATOR, &console, &[], &command)?;
+        let mut hardware = vec![server::boot_disk(&disk, sector_bytes)];
+        let (other_disk, serial_log) =
+            (disks.join("other-machine.img"), dir.join(SECOND_SERIAL_LOG));
+        hardware.extend(server.map(|it| it.arguments(&other_disk, &serial_log)));
+        let command = command_line(number, &hardware.join(" "), &transfer_disk, &monitor, &slots);
+        let mut process = Process::start(host, EMULATOR, &console, &[], &command)?;
+        if server.is_some() {
+            // QEMU has no option for this, but its monitor answers long before Linux starts.
+            let unplug = format!("set_link {UNPLUGGED} off");
+            wait_until("the machine's monitor", TIMEOUT, || {
+                process.expect_running()?;
+                Ok(monitor::send_command(&monitor, &unplug).ok())
+            })?;
+        }
         Ok(Self { process, number, key, transfer_disk, monitor, command, slots })
     }
 
@@ -353,6 +381,12 @@ impl Machine {
     pub fn log_tail(&self, lines: usize) -> String {
         self.process.log_tail(lines)
     }
+
+    /// Returns the output of the second serial port of a [`Server`].
+    pub fn second_serial_output(&self) -> String {
+        let output = fs::read(self.monitor.with_file_name(SECOND_SERIAL_LOG));
+        String::from_utf8_lossy(&output.unwrap_or_default()).into_owned()
+    }
 }
 
 /// Writes the virtual machine's management network configuration and its authorized SSH key.
@@ -366,8 +400,10 @@ fn write_access(dir: &Path, key: &Path, number: u8) -> Result<(), TestbedError> 
     let own = format!("Path=pci-0000:00:{MANAGEMENT_SLOT:02x}.0*");
     let management = format!("[Match]\n{own}\n\n[Network]\nAddress={address}/24\n");
     fs::write(dir.join("10-management.network"), management).map_err(write)?;
-    // Keep the kernel's network manager away from the other NICs.
-    let others = "[Match]\nType=ether\n\n[Link]\nUnmanaged=yes\n";
+    // Keep the kernel's network manager away from the other NICs. The NIC without a cable gets the
+    // image's default settings.
+    let unplugged = format!("pci-0000:00:{UNPLUGGED_SLOT:02x}.0*");
+    let others = format!("[Match]\nType=ether\nPath=!{unplugged}\n\n[Link]\nUnmanaged=yes\n");
     fs::write(dir.join("20-others.network"), others).map_err(write)
 }
 
@@ -381,9 +417,16 @@ fn addresses(slots: &[[Slot; 2]], nic: Option<NicModel>) -> Result<[String; 2], 
     Ok(pair.map(Slot::address))
 }
 
-/// Returns the QEMU command line: two CPUs (up to four), an IOMMU, the disks and the NICs.
-fn command_line(number: u8, disks: [&Path; 2], monitor: &Path, slots: &[[Slot; 2]]) -> Vec<String> {
-    let ([disk, transfer_disk], monitor) = (disks.map(Path::display), monitor.display());
+/// Returns the QEMU command line: two CPUs (up to four), an IOMMU, the arguments in `hardware`, the
+/// transfer disk and the NICs.
+fn command_line(
+    number: u8,
+    hardware: &str,
+    transfer_disk: &Path,
+    monitor: &Path,
+    slots: &[[Slot; 2]],
+) -> Vec<String> {
+    let (transfer_disk, monitor) = (transfer_disk.display(), monitor.display());
     let mut words = [
         EMULATOR.to_owned(),
         "-nodefaults -display none -serial stdio".to_owned(),
@@ -398,7 +441,7 @@ fn command_line(number: u8, disks: [&Path; 2], monitor: &Path, slots: &[[Slot; 2
         // only. The firmware honours this option when it does not trust the CPU's address width, as
         // with this CPU vendor.
         format!("-bios {FIRMWARE} -fw_cfg name=opt/ovmf/X-PciMmio64Mb,string=0"),
-        format!("-drive file={disk},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk"),
+        hardware.to_owned(),
         format!(
             "-drive file={transfer_disk},format=raw,if=none,id=stick,readonly=on \
              -device virtio-blk-pci,drive=stick,serial=stick,addr=1e"

@@ -13,10 +13,9 @@ mod common;
 
 use common::{TIMEOUT, TestPlan, TestSetup, programs};
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::machine::{Machine, NicModel};
+use holdfast_testbed::machine::{Machine, NicModel, OtherDisk, Server};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::probe::Prober;
-use holdfast_testbed::process::run;
 use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{COMMON, ECHO_PORT};
@@ -41,6 +40,20 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const EMULATOR_NICENESS: i32 = -5;
 
+/// Repartitions a disk image as in release 0.1, which had one system partition as large as today's
+/// two system partitions together.
+const WITH_ONE_SYSTEM: &str = r#"sfdisk --dump "$1" |
+    sed '/"holdfast-system-b"/d; /"holdfast-system"/s/size= *[0-9]*/size=1048576/; s/img4 :/img3 :/' |
+    sfdisk --quiet --wipe=never --wipe-partitions=never "$1""#;
+/// Gives a disk image the boot entry of release 0.3.0, which that release passes on to its
+/// successor. The arguments from the machine ID on differ between machines, and remain.
+const WITH_ENTRY_OF_0_3_0: &str = r#"entry=::loader/entries/holdfast.conf
+    own=$(mtype -i "$1@@1M" $entry | grep -o 'systemd.machine_id=.*')
+    printf '%s\n' 'title Holdfast 0.3.0' 'sort-key holdfast' 'version 1' 'linux /holdfast/vmlinuz' \
+        'initrd /holdfast/initrd.img' "options root=PARTLABEL=holdfast-system rootfstype=squashfs \
+ro quiet panic=5 gpt console=tty0 console=ttyS0,115200 $own" >"$1.conf"
+    mcopy -o -i "$1@@1M" "$1.conf" $entry"#;
+
 #[test]
 fn appliance_image_boots_serves_as_owner_and_fails_over() {
     let plan =
@@ -54,15 +67,11 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
     let programs = programs().holdfastd;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let programs = programs.parent().expect("a directory");
-    let mut machine = Machine::start(
-        &setup.testbed,
-        &setup.cluster,
-        MACHINE,
-        &[NicModel::Virtio],
-        root,
-        programs,
-    )
-    .expect("the machine boots");
+    let (testbed, cluster, nics) = (&setup.testbed, &setup.cluster, &[NicModel::Virtio]);
+    let server = Server { sector_bytes: 4_096, other_disk: OtherDisk::Before, change: None };
+    let mut machine =
+        Machine::start_with(testbed, cluster, MACHINE, nics, root, programs, Some(server))
+            .expect("the machine boots");
     machine
         .wait_until_up(&setup.testbed)
         .inspect_err(|_| print_logs(&setup, &machine))
@@ -74,6 +83,16 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
 
     let kept = machine.run(&setup.testbed, "df -h /var").expect("a disk");
     assert!(kept.contains(" 7."), "what is kept has the rest of the disk: {kept}");
+    expect_only_boot_disk_in_use(&setup, &machine);
+    // This unit fails if it waits until its timeout.
+    let online = "systemctl is-active systemd-networkd-wait-online && networkctl list";
+    let links = machine.run(&setup.testbed, online).expect("the boot waits for no unused port");
+    let is_unplugged = |it: &str| it.contains("no-carrier") && it.contains("configuring");
+    assert!(links.lines().any(is_unplugged), "{links}");
+    wait_for_second_serial_port(&machine, "To change the management address");
+    let consoles = "systemctl list-units --all --plain --no-legend 'serial-getty@*'";
+    let consoles = machine.run(&setup.testbed, consoles).expect("a list");
+    assert_eq!(consoles.lines().count(), 2, "no console on a port that is absent: {consoles}");
 
     hand_over_to_machine(&setup);
     machine.restore_from_snapshot(&setup.testbed).expect("the machine resumes from its snapshot");
@@ -144,10 +163,13 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let programs = programs.parent().expect("a directory");
     let (testbed, cluster, nics) = (&setup.testbed, &setup.cluster, &[NicModel::Virtio]);
-    let machine =
-        Machine::start_with(testbed, cluster, MACHINE, nics, root, programs, with_one_system)
-            .expect("the machine boots");
+    // Only the other disk has a partition for the upgrade.
+    let server = server_with(OtherDisk::After, WITH_ONE_SYSTEM);
+    let machine = Machine::start_with(testbed, cluster, MACHINE, nics, root, programs, server)
+        .expect("the machine boots");
     wait_until_eligible(&setup, &machine);
+    let change = "holdfast system kernel-arguments consoleblank=600";
+    machine.run(&setup.testbed, change).expect("the boot entry is changed");
     let release = signed_release(&setup, &machine);
     machine.send(&setup.testbed, &release, FILE).expect("the release fits on the machine");
 
@@ -167,6 +189,10 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
         upgrade(&setup, &machine, &first);
         wait_for_system(&setup, &machine, 2, "kept");
     });
+
+    expect_only_boot_disk_in_use(&setup, &machine);
+    let arguments = machine.run(&setup.testbed, "cat /proc/cmdline").expect("a command line");
+    assert!(arguments.contains(" consoleblank=600"), "the upgrade keeps the change: {arguments}");
 
     machine.run(&setup.testbed, "holdfast system rollback").expect("the rollback succeeds");
     wait_for_system(&setup, &machine, 2, "given_up");
@@ -200,6 +226,9 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
     println!("{status}");
     setup.expect_traffic();
     assert!(upgraded.max(returned) <= plainly, "more than by a handover");
+
+    expect_only_boot_disk_in_use(&setup, &machine);
+    expect_refusal_with_copied_disk(&setup, &machine);
 }
 
 #[test]
@@ -217,15 +246,10 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     // While another member restarts, the owner's lease depends on the emulator. That member's work
     // would run on a machine of its own, so it must not take the emulator's CPU time.
     setpriority_process(None, EMULATOR_NICENESS).expect("this test needs root");
-    let machine = Machine::start(
-        &setup.testbed,
-        &setup.cluster,
-        MACHINE,
-        &[NicModel::Virtio],
-        root,
-        programs,
-    )
-    .expect("the machine boots");
+    let (testbed, cluster, nics) = (&setup.testbed, &setup.cluster, &[NicModel::Virtio]);
+    let server = server_with(OtherDisk::Before, WITH_ENTRY_OF_0_3_0);
+    let machine = Machine::start_with(testbed, cluster, MACHINE, nics, root, programs, server)
+        .expect("the machine boots");
     setpriority_process(None, 0).expect("a priority can be lowered");
     wait_until_eligible(&setup, &machine);
     let (release, bad) = (signed_release(&setup, &machine), bad_release(&setup));
@@ -245,6 +269,7 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     let output = output.expect("all come back");
     assert_eq!(output["upgraded"], json!([2, 3, 1]), "the owner last");
     assert_eq!(state_of(&setup, &machine, 2).as_deref(), Some("kept"));
+    expect_only_boot_disk_in_use(&setup, &machine);
     let second = [1, 2].map(|member| started(&setup, member));
     assert!(first[0] != second[0] && first[1] != second[1], "{first:?} {second:?}");
     setup.expect_traffic();
@@ -350,13 +375,43 @@ fn state_of(setup: &TestSetup, machine: &Machine, version: u64) -> Option<String
     found["state"].as_str().map(str::to_owned)
 }
 
-/// Repartitions an appliance disk image as in release 0.1, which had one system partition as large
-/// as today's two system partitions together.
-fn with_one_system(disk: &Path) -> Result<(), TestbedError> {
-    const SCRIPT: &str = r#"sfdisk --dump "$1" |
-        sed '/"holdfast-system-b"/d; /"holdfast-system"/s/size= *[0-9]*/size=1048576/; s/img4 :/img3 :/' |
-        sfdisk --quiet --wipe=never --wipe-partitions=never "$1""#;
-    run("sh", &["-ec", SCRIPT, "sh", &disk.display().to_string()]).map(drop)
+fn server_with(other_disk: OtherDisk, change: &'static str) -> Option<Server> {
+    Some(Server { sector_bytes: Server::USUAL_SECTOR_BYTES, other_disk, change: Some(change) })
+}
+
+/// Checks that all three file systems come from the boot disk, and that no upgrade was written to
+/// the other disk.
+fn expect_only_boot_disk_in_use(setup: &TestSetup, machine: &Machine) {
+    let script = "cd /dev/disk/by-id && cmp --bytes=4096 virtio-other-part3 /dev/zero && \
+        lsblk --noheadings --output MOUNTPOINTS $(realpath virtio-boot)";
+    let places = machine.run(&setup.testbed, script).expect("the other disk is unchanged");
+    let mut places: Vec<&str> = places.split_whitespace().collect();
+    places.sort_unstable();
+    assert_eq!(places, ["/", "/boot", "/var"]);
+}
+
+/// Gives the other disk the identity of the boot disk, and checks that the machine neither upgrades
+/// nor boots again.
+fn expect_refusal_with_copied_disk(setup: &TestSetup, machine: &Machine) {
+    let copy = "cd /dev/disk/by-id && uuid=$(sfdisk --part-uuid virtio-boot 1) && \
+        sfdisk --lock --part-uuid $(realpath virtio-other) 1 $uuid && \
+        udevadm trigger --settle --subsystem-match=block";
+    machine.run(&setup.testbed, copy).expect("the partition table is changed");
+    for command in ["doctor".to_owned(), format!("system upgrade --force {FILE}")] {
+        let output = machine.run(&setup.testbed, &format!("! holdfast {command} 2>&1"));
+        let output = output.expect("the command fails");
+        assert!(output.contains("is a copy of the boot disk"), "{output}");
+    }
+
+    let reboot = "systemd-run --on-active=1s systemctl reboot";
+    machine.run(&setup.testbed, reboot).expect("the reboot is scheduled");
+    wait_for_second_serial_port(machine, "cannot tell which disk");
+}
+
+fn wait_for_second_serial_port(machine: &Machine, text: &str) {
+    let is_shown = || Ok(machine.second_serial_output().contains(text).then_some(()));
+    wait_until("the second serial port", STARTUP_TIMEOUT, is_shown)
+        .unwrap_or_else(|error| panic!("{error}: {}", machine.log_tail(40)));
 }
 
 /// Builds a release that contains the Holdfast binaries but cannot boot, because its kernel finds
