@@ -100,7 +100,9 @@ impl Controller {
             });
         seen.missing.extend(self.waits.missing_addresses().map(Problem::listen_address_missing));
         seen.missing.extend(absent);
-        seen.failures.extend(self.parts.workers.merging_interfaces().map(Problem::lro_enabled));
+        // Some hypervisors fix hardware GRO on. That is harmless while no sender passes on merged frames,
+        // and a problem that nobody can clear would block upgrades.
+        seen.remarks.extend(self.parts.workers.merging_interfaces().map(Problem::lro_enabled));
         for fault in self.parts.transport.lane_faults() {
             match fault {
                 LaneFault::Marks { member, link } => {
