@@ -3,7 +3,7 @@
 use super::SystemError;
 use super::boot_disk::{BootDisk, START};
 use super::entries::{Entry, Slot};
-use super::tools::{run, sync_dir, write_synced};
+use super::tools::{run, sync_dir, sync_renamed, write_synced};
 use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -146,7 +146,7 @@ impl Boot {
         let path = self.path(&entry);
         let renamed = self.path(&Entry { tries, ..entry });
         fs::rename(&path, &renamed).map_err(|e| SystemError::file(&path, e))?;
-        sync_dir(&self.dir.join(ENTRIES))
+        sync_renamed(&renamed)
     }
 
     /// Returns the directory with the kernel of an A/B system partition (slot).

@@ -1,7 +1,8 @@
 //! Helpers that write files durably and run external programs.
 
 use super::SystemError;
-use crate::common::{child_output, durable};
+use crate::common::child_output;
+use crate::common::durable::{self, Survives};
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest, Sha256};
 use std::ffi::OsStr;
@@ -49,8 +50,23 @@ fn failure(command: &Command, detail: String) -> SystemError {
 
 /// Replaces a file atomically: writes a temporary file, syncs it to disk and renames it.
 pub(super) fn write_synced(path: &Path, content: &[u8]) -> Result<(), SystemError> {
-    let written = durable::replace(path, &path.with_extension("new"), content, 0o644);
-    written.map_err(|error| SystemError::file(path, error))
+    let fill = |file: &mut File| file.write_all(content).and_then(|()| file.sync_all());
+    // `Survives::PowerFailure` would sync the directory too early for FAT.
+    let unfinished = path.with_extension("new");
+    let written = durable::replace_with(path, &unfinished, 0o644, Survives::ProcessCrash, fill);
+    written.map_err(|error| SystemError::file(path, error))?;
+    sync_renamed(path)
+}
+
+/// Syncs a file of the boot partition that has just been renamed to `path`, and then its directory.
+///
+/// On FAT, Linux puts the file's position and size into the new directory entry only when it syncs
+/// the file. Syncing only the directory would store an entry that is empty, or points to freed
+/// space.
+pub(super) fn sync_renamed(path: &Path) -> Result<(), SystemError> {
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    synced.map_err(|error| SystemError::file(path, error))?;
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), SystemError> {
