@@ -69,8 +69,8 @@ pub(super) enum SystemCommand {
     },
     /// Change this appliance's kernel boot parameters, from the next boot on.
     ///
-    /// Upgrades keep the change. The previous release keeps its own parameters, so you can still
-    /// choose it in the boot menu after a mistake.
+    /// Upgrades keep the change, and the previous release keeps its own parameters. After a
+    /// mistake, press `e` in the boot menu to edit the parameters for one boot.
     #[command(after_help = examples![
         "holdfast system kernel-arguments console=ttyS1,115200",
         "holdfast system kernel-arguments --remove isolcpus --remove nohz_full",
@@ -116,7 +116,7 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
         SystemCommand::Upgrade { file, force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
             ab_update::may_install(&boot).map_err(refused)?;
-            BootDisk::of_this_machine().and_then(|disk| disk.check_unique()).map_err(refused)?;
+            check_boot_disk()?;
             report("verifying the system image");
             let image = verify(file, None)?;
             if let Some(warning) = check_downgrade(&boot, image.release())? {
@@ -143,6 +143,9 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
         SystemCommand::Rollback { force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
             let previous = ab_update::previous(&boot, None).map_err(refused)?;
+            if !force {
+                check_boot_disk().map_err(unless_forced)?;
+            }
             // A release on trial would be rolled back by any reboot.
             if boot.current().map_err(refused)?.tries.is_none()
                 && let Some(warning) = check_downgrade(&boot, &previous.release)?
@@ -175,6 +178,11 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
 fn verify(file: &Path, keyring: Option<&Path>) -> Result<VerifiedImage, Fault> {
     let keyring = keyring.map_or_else(Keyring::of_this_machine, Keyring::read).map_err(refused)?;
     VerifiedImage::open(file, &keyring).map_err(refused)
+}
+
+/// Checks that no other disk would keep the machine from booting again.
+fn check_boot_disk() -> Result<(), Fault> {
+    BootDisk::of_this_machine().and_then(|disk| disk.check_unique()).map_err(refused)
 }
 
 fn check_downgrade(boot: &Boot, wanted: &str) -> Result<Option<String>, Fault> {
