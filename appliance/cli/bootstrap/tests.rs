@@ -414,24 +414,24 @@ fn example(page: &str) -> String {
 
 #[test]
 fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
-    let page = include_str!("../../../docs/lab.md");
+    let page = include_str!("../../../docs/install.md");
     let (_home, lab, ran) = lab(&example(page));
-    for printed in [&ran.out, &ran.stderr] {
-        let printed = printed.replace(lab.to_str().unwrap(), "lab");
-        assert!(page.contains(&format!("```\n{}\n```", printed.trim_end())), "{printed}");
-    }
-    let own = fs::read_to_string(lab.join("m1/holdfast.toml")).unwrap();
-    assert!(page.contains(&format!("```toml\n{own}```")), "{own}");
-    let targets = fs::read_to_string(lab.join("targets.sh")).unwrap();
-    assert!(page.contains(&format!("```\n{targets}```")), "{targets}");
-    let peer = fs::read_to_string(lab.join("peers/road/swanctl.conf")).unwrap();
-    let key = fs::read_to_string(lab.join("m1/road.psk")).unwrap();
-    let shown = peer.replace(key.trim(), "...");
-    assert!(page.contains(&format!("```\n{shown}```")), "{shown}");
+    assert_eq!(ran.stderr, "");
+    let printed = ran.out.replace(lab.to_str().unwrap(), "lab");
+    assert!(page.contains(&format!("```\n{}\n```", printed.trim_end())), "{printed}");
+    let config = load(&lab.join("m1"));
+    let traffic = config.expect_traffic();
+    assert_eq!((traffic.connections.len(), traffic.targets.len()), (1, 2));
 
-    let production =
-        page.split_once("## Production").unwrap().1.replace("new production", "new lab");
-    assert_eq!(self::lab(&example(&production)).2.stderr, "");
+    // The script does what the manual's systemd unit for targets does.
+    let unit = include_str!("../../../docs/targets.md");
+    let script = fs::read_to_string(lab.join("targets.sh")).unwrap();
+    let commands: Vec<_> = script.lines().skip_while(|line| *line != "set -e").skip(1).collect();
+    assert_eq!(commands.len(), 3, "{script}");
+    for command in commands {
+        let line = format!("ExecStart={}\n", command.replace(" -q", ""));
+        assert!(unit.contains(&line), "{command}");
+    }
 
     let help = run_help();
     assert_eq!(example(&help).split_whitespace().count(), 24, "{help}");

@@ -840,26 +840,6 @@ fn member_list_that_cannot_be_a_whole_cluster_is_a_warning_unless_the_member_joi
     }
 }
 
-/// Returns the TOML blocks in a page of the manual.
-fn configurations(page: &str) -> Vec<String> {
-    let blocks = page.split("```toml\n").skip(1);
-    blocks.filter_map(|block| block.split_once("```")).map(|(text, _)| text.to_owned()).collect()
-}
-
-#[test]
-fn config_of_the_first_cluster_example_in_the_manual_is_valid() {
-    let directory = tempfile::tempdir().unwrap();
-    example_in(directory.path());
-    let [first] = &configurations(include_str!("../../../docs/lab.md"))[..] else {
-        panic!("the page has exactly one configuration")
-    };
-    let config = Config::parse(first, directory.path()).unwrap();
-    assert_eq!(
-        (config.expect_traffic().connections.len(), config.expect_traffic().targets.len()),
-        (1, 2)
-    );
-}
-
 #[test]
 fn initiated_connection_needs_a_usable_address_or_name_of_its_peer() {
     let site = "[[connection]]\nname = 'branch'\npsk = 'for the test'\nstart = 'now'\n\

@@ -1,4 +1,4 @@
-"""The lab of docs/lab.md, with a second link, agents, health checks, services and a user.
+"""A cluster from `holdfast cluster new`, with a second link, agents, health checks, services and a user.
 
 The lab knows which machines are members, and checks what an operator and the users would see.
 """
