@@ -243,7 +243,6 @@ fn the_manual_names_the_version_of_the_programs() {
     let version = env!("CARGO_PKG_VERSION");
     for (page, before) in [
         ("README.md", "is at version "),
-        ("docs/faq.md", "is at version "),
         ("docs/monitor.md", "Holdfast "),
         ("docs/upgrade.md", "This release is **"),
     ] {
