@@ -29,7 +29,7 @@ class Tunnels:
                    for size, share in sizes.items()]
         if given.stats:
             sampled = STLFlowLatencyStats(pg_id=given.stats + 1)
-            streams.append(STLStream(packet=packets[min(sizes)], mode=STLTXCont(pps=SAMPLES_PER_S), flow_stats=sampled))
+            streams.append(STLStream(packet=packets[min(sizes)], mode=STLTXCont(pps=given.samples), flow_stats=sampled))
         return streams
 
 
@@ -44,6 +44,7 @@ def arguments():
     parser.add_argument("--size", default="64", help="the size of the IPv4 packet in bytes, or imix")
     parser.add_argument("--mac", help="the next hop's MAC address; if omitted, the one that the port resolved")
     parser.add_argument("--stats", type=int, default=0, help="the packet group ID for flow statistics; latency uses the next ID")
+    parser.add_argument("--samples", type=float, default=SAMPLES_PER_S, help="the latency samples per second, with --stats")
     return parser
 
 
