@@ -63,6 +63,7 @@ missing_need() {
     debian12-or-rustup) [ "$(host_system)" = debian12 ] || missing_need rustup ;;
     arm64-rust) arm64_rust_problem ;;
     rustup | micromamba) command -v "$1" >/dev/null || echo "it needs $1" ;;
+    generators) [[ -n ${TREX:-} && -n ${PKTGEN:-} ]] || echo "it needs the paths of TRex and Pktgen in TREX and PKTGEN" ;;
     packages | manual) ;;
     *) die "$CHECK_TABLE: $1 is not a known need" ;;
   esac

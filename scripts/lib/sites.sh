@@ -133,3 +133,21 @@ real_servers() {
   build_for_sites
   step "site servers" run_sites servers "$@"
 }
+
+# generators [TREX PKTGEN [PART...]]: follows perf/README.md with the directory of a TRex release and the Pktgen program.
+generators() {
+  local reason TREX=${1:-${TREX:-}} PKTGEN=${2:-${PKTGEN:-}}
+  reason=$(missing_need generators)
+  [ -z "$reason" ] || { echo "generators: SKIPPED, because $reason"; return; }
+
+  HOLDFAST_TREX=$(cd "$CALLER" && realpath -m "$TREX")
+  HOLDFAST_PKTGEN=$(cd "$CALLER" && realpath -m "$PKTGEN")
+  export HOLDFAST_TREX HOLDFAST_PKTGEN HOLDFAST_TREX_CLIENT=$TARGET/trex-client
+  [ -x "$HOLDFAST_TREX/_t-rex-64" ] || die "$TREX has no program _t-rex-64; name the directory of a TRex release"
+  [[ -f $HOLDFAST_PKTGEN && -x $HOLDFAST_PKTGEN ]] || die "$PKTGEN is not a program; name the file pktgen"
+
+  install_packages python3-venv
+  step "TRex's client library" perf/trex/python -c ''
+  build_for_sites
+  step "site generators" run_sites generators "${@:3}"
+}

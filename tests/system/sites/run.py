@@ -27,6 +27,7 @@ import cloud
 import directory
 import entry_point
 import faults
+import generators
 import guest
 import installed
 import lan
@@ -68,6 +69,7 @@ REPEATED_LINES = 60
 TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point, "guest": guest, "api": api_clients, "arm64": arm64}
 TRIALS |= {"package_upgrade": package_upgrade, "rpm": rpm_guest, "installed": installed, "soak": soak}
 TRIALS |= {"netplan": netplan, "network_manager": network_manager, "directory": directory, "servers": servers}
+TRIALS |= {"generators": generators}
 # The sites that install the Debian package in containers, with their pages.
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cloud.md", "balancer": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
@@ -102,7 +104,7 @@ def parse_arguments() -> argparse.Namespace:
     known = [part.__name__ for part in (SITES | TRIALS)[arguments.site].PARTS] if arguments.site else []
     if not set(arguments.parts) <= set(known):
         parser.error(f"the parts of {arguments.site} are: {', '.join(known)}")
-    if arguments.site in PACKAGED | TRIALS and arguments.site not in ("api", "directory", "servers") and not arguments.debian:
+    if arguments.site in PACKAGED | TRIALS and arguments.site not in ("api", "directory", "servers", "generators") and not arguments.debian:
         parser.error(f"site {arguments.site} {NEEDS_DEBIAN}")
     return arguments
 
