@@ -33,6 +33,12 @@ class Tunnels:
         return streams
 
 
+def size_or_imix(text: str) -> str:
+    if text != "imix" and not (text.isdecimal() and int(text) >= HEADERS):
+        raise argparse.ArgumentTypeError(f"{text} is neither imix nor a number of at least {HEADERS} bytes")
+    return text
+
+
 def arguments():
     parser = argparse.ArgumentParser(prog="holdfast.py", formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--send", choices=["requests", "answers"], help="the traffic to send; if omitted, even ports send requests and odd ports answers")
@@ -41,7 +47,7 @@ def arguments():
     parser.add_argument("--inner", default="10.77.0.10", help="the first of the peers' inner addresses")
     parser.add_argument("--peers", type=int, default=1, help="the number of consecutive inner addresses")
     parser.add_argument("--flows", type=int, default=1024, help="the number of flows, spread over the inner addresses")
-    parser.add_argument("--size", default="64", help="the size of the IPv4 packet in bytes, or imix")
+    parser.add_argument("--size", type=size_or_imix, default="64", help="the size of the IPv4 packet in bytes, or imix")
     parser.add_argument("--mac", help="the next hop's MAC address; if omitted, the one that the port resolved")
     parser.add_argument("--stats", type=int, default=0, help="the packet group ID for flow statistics; latency uses the next ID")
     parser.add_argument("--samples", type=float, default=SAMPLES_PER_S, help="the latency samples per second, with --stats")

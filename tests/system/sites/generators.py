@@ -25,11 +25,12 @@ VIRTUAL_MAC = "00:00:5e:00:01:33"
 # The generator's ports 0 and 1, by their networks.
 LINKS = {"lan": "eth1", "inside": "eth2"}
 # The page's searches would take a quarter of an hour, and show no more.
-SERVER = os.environ.get("HOLDFAST_TREX_OPTIONS", "--seconds 2 --steps 5") + " --server 127.0.0.1"
+SERVER = os.environ.get("HOLDFAST_TREX_OPTIONS", "--seconds 2 --steps 8") + " --server 127.0.0.1"
 SEARCH_TIMEOUT_S = 1200
 # A port also sends ARP and the packets that warm the gateways up.
 OTHER_PACKETS_MAX = 5000
 PKTGEN_PACKETS = 5000
+TREX_SOCKET = "ss -Htln sport = 4501"
 
 TREX_CONFIG = """
 - version: 2
@@ -152,7 +153,7 @@ def start_trex(lab: LoadLab) -> None:
       cd {ROOT}/trex
       LD_LIBRARY_PATH=so/$(uname -m):so:. ./_t-rex-64 {options} </dev/null >{lab.generator.disk}/trex.log 2>&1 &
       echo $! >/run/trex.pid""")
-    eventually(lambda: lab.generator.run("ss -Htln sport = 4501 | grep ."))
+    eventually(lambda: expect(lab.generator.run(TREX_SOCKET), "TRex has not started"))
 
 
 def report(lab: LoadLab) -> None:
@@ -203,7 +204,8 @@ def rate(lab: LoadLab) -> None:
 
 def pktgen(lab: LoadLab) -> None:
     generator, steps = lab.generator, lab.manual.follow(PAGE, "Pktgen")
-    generator.run("[ ! -e /run/trex.pid ] || { kill $(</run/trex.pid); tail --pid $(</run/trex.pid) -f /dev/null; }")
+    generator.run("[ ! -e /run/trex.pid ] || kill -KILL $(</run/trex.pid)")
+    eventually(lambda: expect(not generator.run(TREX_SOCKET), "TRex has not ended"))
     lab.owner.edit(CONFIG, "fail_open = false", steps.quote("tunnel.fail_open = true").removeprefix("tunnel."))
     lab.owner.run("holdfast config reload")
     for file, mac in ("requests", lab.peer.mac(2)), ("answers", VIRTUAL_MAC):
