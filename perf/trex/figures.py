@@ -22,6 +22,12 @@ KEPT_UP_SHARE = 0.98
 HISTOGRAM_START_US, HISTOGRAM_END_US = 10, 1_000_000
 # A search ends below this rate, at which a step has too few packets to show a loss.
 PPS_MIN = 100
+# A search tries at most this multiple of the highest rate that has arrived.
+HEADROOM = 2
+# An overloaded gateway may deliver almost nothing, so the rate falls by at most this factor in one step.
+FALL_MAX = 32
+# The packets that may reach a port besides the load, such as ARP and health checks.
+OTHER_PPS_MAX = 100
 
 
 class LoadError(Exception):
@@ -91,10 +97,27 @@ class Step:
     # The packets that TRex's own ports have dropped.
     port_errors: int
     latency: Latency | None
+    # The packets that the receiving ports counted, whether or not they belong to the load.
+    port_packets: int
 
     @property
     def lost(self) -> int:
         return self.sent - self.received
+
+    @property
+    def lost_in_generator(self) -> int:
+        """Returns how many of the lost packets TRex's own ports or cores have dropped."""
+        # Most NICs leave the counting of flows to one core, and ixgbe reports no error if that core's queue is full.
+        uncounted = self.port_packets - self.received
+        others = OTHER_PPS_MAX * self.seconds
+        # Some drivers' counters jump, so a number that the load cannot explain is ignored.
+        is_load = others < uncounted <= self.lost + others
+        return min(self.lost, max(self.port_errors, uncounted if is_load else 0))
+
+    @property
+    def has_broken_filters(self) -> bool:
+        """Returns whether TRex overlooks the whole load or all latency samples, although the path works."""
+        return self.latency is None if self.received else self.port_packets >= self.sent
 
     @property
     def loss_percent(self) -> float:
@@ -134,6 +157,7 @@ class Step:
             "packets_received": self.received,
             "packets_lost": self.lost,
             "loss_percent": self.loss_percent,
+            "packets_lost_in_generator": self.lost_in_generator,
             "generator_errors": self.port_errors,
             "latency_median_us": self.latency.median_us if self.latency else None,
             "latency_p99_us": self.latency.p99_us if self.latency else None,
@@ -178,13 +202,16 @@ def search(send: Callable[[float], Step], start_pps: float, ceiling: Limit, step
         steps.append(step)
         if step.loss_percent > loss_percent:
             above = step.sent_pps
-            limit = Limit.GENERATOR if step.port_errors >= step.lost else Limit.GATEWAY
+            limit = Limit.GENERATOR if step.lost_in_generator == step.lost else Limit.GATEWAY
         elif len(steps) == 1:
             limit = ceiling if step.has_kept_up else Limit.GENERATOR
             break
         else:
             below = step.sent_pps
-        tried = (below + above) / 2
+
+        # Halving alone would use up the steps on the way from a fast link's rate to a much slower gateway's.
+        arrived = max(below, *(it.received_pps for it in steps))
+        tried = min((below + above) / 2, max(HEADROOM * arrived, tried / FALL_MAX))
 
     carried = [it for it in steps if it.loss_percent <= loss_percent]
     highest = max(carried, key=lambda it: it.received_pps) if carried else None

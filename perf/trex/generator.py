@@ -152,7 +152,8 @@ class Generator:
         received = sum(flows[group]["rx_pkts"][it.receiver] for it, group in groups)
         if not sent:
             raise LoadError("TRex has sent nothing. Check its links and its log, or raise --seconds.")
-        if received > sent:
+        # In the sums, one group's surplus could cancel another's loss.
+        if any(flows[group]["rx_pkts"][it.receiver] > flows[group]["tx_pkts"][it.sender] for it, group in groups):
             raise LoadError(
                 "more packets arrived than were sent, so a gateway fragments or duplicates them, which would hide losses. "
                 "Raise the MTU of the peer gateway's tunnel, or send smaller packets."
@@ -169,7 +170,9 @@ class Generator:
 
         ports = self.client.get_stats(ports=self.ports)
         errors = sum(ports[it.sender]["oerrors"] + ports[it.receiver]["ierrors"] for it in load)
-        return Step(asked_pps, seconds, sent, frame_bytes, received, errors, Latency.of(histogram, samples, longest_us))
+        port_packets = sum(ports[it.receiver]["ipackets"] for it in load)
+        latency = Latency.of(histogram, samples, longest_us)
+        return Step(asked_pps, seconds, sent, frame_bytes, received, errors, latency, port_packets)
 
     def warm_up(self, direction: Direction) -> None:
         """Sends a few packets until the gateways know their neighbours, so that the first step loses none to that."""
@@ -177,6 +180,11 @@ class Generator:
             step = self.send([direction], WARM_UP_PPS, lambda: time.sleep(WARM_UP_S))
             if not step.lost:
                 return
+        if step.has_broken_filters:
+            raise LoadError(
+                f"{direction.name} arrive at TRex port {direction.receiver}, but its filters miss the flows or the latency "
+                "samples. Start TRex with --software."
+            )
         if not step.received:
             raise LoadError(
                 f"no {direction.name} arrive at TRex port {direction.receiver}. "

@@ -117,8 +117,8 @@ def text_of(facts: dict[str, dict[str, str]], rates: list[Rate], switchovers: di
             moves.append(f"* {direction}: not measured, because {step}")
             continue
         loss = f"{step.lost} of {step.sent} packets lost ({1000 * step.lost / step.sent_pps:.3g} ms of traffic)"
-        if step.port_errors:
-            loss += f", {step.port_errors} of them in TRex's own ports,"
+        if step.lost_in_generator:
+            loss += f", {step.lost_in_generator} of them in TRex itself,"
         moves.append(f"* {direction}: {loss} at {step.sent_pps / 1e6:.4g} Mpps, longest latency {latencies(step)[-1]} us")
 
     sections = {

@@ -2,6 +2,7 @@
 
 import sys
 import unittest
+from dataclasses import replace
 
 from harness.site import REPOSITORY
 
@@ -18,7 +19,7 @@ def lab(generator_pps=1e9, gateway_pps=1e9, receiver_pps=1e9):
         sent = round(10 * min(pps, generator_pps))
         forwarded = min(sent, round(10 * gateway_pps))
         received = min(forwarded, round(10 * receiver_pps))
-        return Step(pps, 10.0, sent, sent * 82, received, forwarded - received, None)
+        return Step(pps, 10.0, sent, sent * 82, received, forwarded - received, None, received)
 
     return send
 
@@ -30,7 +31,7 @@ class RateTest(unittest.TestCase):
         self.assertAlmostEqual(step.received_gbit_per_s, 0.512)
 
     def test_a_late_clock_does_not_raise_the_rate(self):
-        self.assertEqual(Step(1000, 0.9, 1000, 82_000, 1000, 0, None).sent_pps, 1000)
+        self.assertEqual(Step(1000, 0.9, 1000, 82_000, 1000, 0, None, 1000).sent_pps, 1000)
 
     def test_line_rate_includes_the_framing_and_the_tunnel(self):
         self.assertAlmostEqual(line_rate_pps({46: 1}, 10) / 0.999, 14_880_952, delta=1)
@@ -57,10 +58,51 @@ class SearchTest(unittest.TestCase):
     def test_losses_in_the_generators_own_port_are_not_the_gateways(self):
         self.assertEqual(search(lab(receiver_pps=1e6), 8e6, Limit.LINK, 10, 0).limit, Limit.GENERATOR)
 
+    def test_a_slow_gateway_on_a_fast_link_is_measured_to_one_percent(self):
+        for gateway_pps in 300_000, 1_100_000, 4_700_000, 33_000_000:
+            found = search(lab(gateway_pps=gateway_pps), 80e6, Limit.LINK, 10, 0)
+            self.assertTrue(0.99 * gateway_pps <= found.highest.received_pps <= gateway_pps, found.highest)
+
+    def test_a_gateway_that_collapses_under_overload_is_measured(self):
+        for left_pps in 0, 10, 100_000:
+            found = search(lambda pps, left=left_pps: lab(gateway_pps=left if pps > 3e6 else 3e6)(pps), 80e6, Limit.LINK, 10, 0)
+            self.assertTrue(2.9e6 < found.highest.received_pps <= 3e6, found.highest)
+
+    def test_a_tolerated_loss_lets_the_search_pass_the_rate_that_arrives(self):
+        found = search(lab(gateway_pps=1e6), 80e6, Limit.LINK, 10, 75)
+        self.assertAlmostEqual(found.steps[-1].sent_pps, 4e6, delta=0.1e6)
+
     def test_a_path_that_always_loses_packets_has_no_rate(self):
         found = search(lab(gateway_pps=0), 8e6, Limit.LINK, 30, 0)
         self.assertIsNone(found.highest)
         self.assertGreaterEqual(found.steps[-1].asked_pps, 100)
+
+
+class PortTest(unittest.TestCase):
+    """The ways in which TRex's counters differ on physical NICs."""
+
+    def test_packets_that_only_the_port_counted_are_the_generators_loss(self):
+        def send(pps):
+            step = lab(receiver_pps=3e6)(pps)
+            return replace(step, port_errors=0, port_packets=step.sent + 20)
+
+        self.assertEqual(search(send, 8e6, Limit.LINK, 10, 0).limit, Limit.GENERATOR)
+
+    def test_other_traffic_and_a_jumping_counter_do_not_excuse_the_gateway(self):
+        step = lab(gateway_pps=999_999)(1e6)
+        for port_packets in step.received + 20, step.received + 2**32, step.received - 2**32:
+            self.assertEqual((step.lost, replace(step, port_packets=port_packets).lost_in_generator), (10, 0))
+
+    def test_errors_of_other_packets_are_not_losses(self):
+        self.assertEqual(replace(lab()(1e6), port_errors=20).lost_in_generator, 0)
+
+    def test_broken_filters_are_told_from_a_broken_path(self):
+        lossy = Step(240, 0.25, 60, 4920, 57, 0, Latency(10, 10, 10), 59)
+        without_samples = replace(lossy, latency=None)
+        without_flows = replace(without_samples, received=0, port_packets=62)
+        without_path = replace(without_flows, port_packets=2)
+        found = [it.has_broken_filters for it in (lossy, without_samples, without_flows, without_path)]
+        self.assertEqual(found, [False, True, True, False])
 
 
 class LatencyTest(unittest.TestCase):
