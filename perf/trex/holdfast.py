@@ -29,8 +29,14 @@ class Tunnels:
                    for size, share in sizes.items()]
         if given.stats:
             sampled = STLFlowLatencyStats(pg_id=given.stats + 1)
-            streams.append(STLStream(packet=packets[min(sizes)], mode=STLTXCont(pps=SAMPLES_PER_S), flow_stats=sampled))
+            streams.append(STLStream(packet=packets[min(sizes)], mode=STLTXCont(pps=given.samples), flow_stats=sampled))
         return streams
+
+
+def size_or_imix(text: str) -> str:
+    if text != "imix" and not (text.isdecimal() and int(text) >= HEADERS):
+        raise argparse.ArgumentTypeError(f"{text} is neither imix nor a number of at least {HEADERS} bytes")
+    return text
 
 
 def arguments():
@@ -41,9 +47,10 @@ def arguments():
     parser.add_argument("--inner", default="10.77.0.10", help="the first of the peers' inner addresses")
     parser.add_argument("--peers", type=int, default=1, help="the number of consecutive inner addresses")
     parser.add_argument("--flows", type=int, default=1024, help="the number of flows, spread over the inner addresses")
-    parser.add_argument("--size", default="64", help="the size of the IPv4 packet in bytes, or imix")
+    parser.add_argument("--size", type=size_or_imix, default="64", help="the size of the IPv4 packet in bytes, or imix")
     parser.add_argument("--mac", help="the next hop's MAC address; if omitted, the one that the port resolved")
     parser.add_argument("--stats", type=int, default=0, help="the packet group ID for flow statistics; latency uses the next ID")
+    parser.add_argument("--samples", type=float, default=SAMPLES_PER_S, help="the latency samples per second, with --stats")
     return parser
 
 
