@@ -10,21 +10,28 @@
 KEPT_MB=1024
 # Of each system. An appliance of 0.1 had one partition of twice the size, which becomes two of these.
 SYSTEM_MB=256
-START_MB=128
+# By sector size. FAT32 needs at least 65525 clusters, and a cluster is at least a sector.
+declare -A START_MB=([512]=128 [4096]=264)
 # The limit for a kernel with its initrd. During an upgrade, the boot partition holds two and a temporary copy.
 KERNEL_MB=41
 APPLIANCE_DEBIAN=${DEBIAN_VERSIONS[-1]}
+# Firmware for NICs, and CPU microcode. Their licences must accompany them.
+FIRMWARE_PACKAGES=(firmware-intel-misc firmware-bnx2 firmware-bnx2x firmware-qlogic firmware-realtek firmware-misc-nonfree
+  intel-microcode amd64-microcode)
+# The directories of /usr/lib/firmware that the system keeps. The rest is for wireless, video and the like, or is microcode,
+# which only the initrd needs.
+FIRMWARE=(intel e100 bnx2 bnx2x tigon qed cxgb3 cxgb4 rtl_nic)
 # Debian's packages in the appliance, with all that its own package and the AWS hook need.
 APPLIANCE_PACKAGES=(linux-image-amd64 systemd-sysv systemd-boot-efi systemd-timesyncd udev dbus kmod iproute2 procps
   openssh-server zstd fdisk libnl-route-3-200 libnuma1
   python3 ca-certificates systemd-resolved systemd-repart e2fsprogs util-linux-extra linux-sysctl-defaults
-  gpgv nftables rsyslog rsyslog-openssl firmware-intel-misc)
+  gpgv nftables rsyslog rsyslog-openssl ethtool "${FIRMWARE_PACKAGES[@]}")
 # What no appliance has any use for; half of what would be installed.
 EXCLUDED=('/usr/share/doc/*' '/usr/share/man/*' '/usr/share/locale/*' '/usr/share/info/*'
   '/usr/lib/modules/*/kernel/sound/*' '/usr/lib/modules/*/kernel/drivers/gpu/*' '/usr/lib/modules/*/kernel/drivers/media/*'
   '/usr/lib/modules/*/kernel/drivers/net/wireless/*' '/usr/lib/modules/*/kernel/drivers/staging/*')
-# An Intel E810 does not start without this package's firmware, whose licence must accompany it.
-INCLUDED=('/usr/share/doc/firmware-intel-misc*')
+INCLUDED=("${FIRMWARE_PACKAGES[@]/#//usr/share/doc/}")
+INCLUDED=("${INCLUDED[@]/%/*}")
 # The kernel modules that the table of NICs in docs/install.md needs.
 NIC_MODULES=(vfio-pci virtio_net e1000e igb igbvf vmxnet3 ixgbe ixgbevf i40e iavf ice bnxt_en mlx5_core mlx5_ib ib_uverbs)
 
@@ -32,15 +39,18 @@ NIC_MODULES=(vfio-pci virtio_net e1000e igb igbvf vmxnet3 ixgbe ixgbevf i40e iav
 install_debian() {
   daily_debian "$1" "$APPLIANCE_DEBIAN" "${EXCLUDED[@]/#/--dpkgopt=path-exclude=}" "${INCLUDED[@]/#/--dpkgopt=path-include=}" \
     --setup-hook='find "$1"/etc/apt/sources.list* -type f -exec sed -i "/non-free-firmware/!s/ main\b/& non-free-firmware/" {} +' \
-    --essential-hook='cp -r appliance/dist/image/etc/initramfs-tools "$1/etc/"' --include="${APPLIANCE_PACKAGES[*]}"
+    --essential-hook='mkdir -p "$1/etc/initramfs-tools"; cp -r appliance/dist/image/etc/initramfs-tools/conf.d "$1/etc/initramfs-tools/"' --include="${APPLIANCE_PACKAGES[*]}"
   check_nic_support "$1"
 }
 
 # check_nic_support ROOT: fails if a supported NIC could not start. Nobody can add a file to a running appliance.
 check_nic_support() {
-  local root=$1 module
+  local root=$1 module directory
   for module in "${NIC_MODULES[@]}"; do
     [ -n "$(find "$root/usr/lib/modules" -name "$module.ko*")" ] || die "the appliance lacks the kernel module $module"
+  done
+  for directory in "${FIRMWARE[@]}"; do
+    [ -n "$(find "$root/usr/lib/firmware/$directory" -type f)" ] || die "the appliance lacks the firmware in $directory"
   done
   # DPDK reads only this name, and no compressed file. The name may be an absolute link.
   chroot "$root" test -s /lib/firmware/intel/ice/ddp/ice.pkg || die "the appliance lacks ice.pkg, which an Intel E810 needs"
@@ -95,6 +105,18 @@ install_appliance() {
   mkdir -p "$root/etc/systemd/system-generators"
   ln -sfn /dev/null "$root/etc/systemd/system-generators/systemd-ssh-generator"
   chroot "$root" passwd --quiet --lock root
+  make_initrd "$root"
+}
+
+# make_initrd ROOT: rebuilds the initrd with the appliance's own files and the CPU microcode.
+make_initrd() {
+  local root=$1 files file
+  chroot "$root" update-initramfs -u >"$root.log" 2>&1 || { cat "$root.log" >&2; die "the initrd could not be built"; }
+  # The hooks of the microcode packages ignore their own failures.
+  files=$(chroot "$root" sh -c 'lsinitramfs /boot/initrd.img-*')
+  for file in GenuineIntel.bin AuthenticAMD.bin local-top/holdfast; do
+    [[ $files == *"/$file"* ]] || die "the initrd lacks $file; see $root.log"
+  done
 }
 
 # pack_system SYSTEM FILE: the root folder with its kernel as one compressed file system, which an appliance can be
@@ -108,7 +130,7 @@ pack_system() {
   rm -f "$file"
   # systemd-resolved starts before /var is mounted, and its sandbox needs /var/tmp as a mount point.
   mksquashfs "$root" "$file" -comp zstd -Xcompression-level 6 -quiet -no-progress -no-xattrs \
-    -p 'var/tmp d 1777 0 0' -wildcards -e 'var/*'
+    -p 'var/tmp d 1777 0 0' -wildcards -e 'var/*' "usr/lib/firmware/!($(IFS='|'; echo "${FIRMWARE[*]}"))" 'usr/lib/firmware/intel/!(ice)'
   label_system "$file" "$version"
   [ "$(stat -c %s "$file")" -le $(((SYSTEM_MB << 20) - SIGNATURE_BYTES)) ] || die "the system is larger than its $SYSTEM_MB MiB"
 }
@@ -120,7 +142,7 @@ make_disk() {
   work=$(mktemp -d "$output/disk.XXXXXX")
   make_start "$work" "$system/root" "$member"
   make_kept "$work" "$system/root" "$member"
-  join_partitions "$image" "$work/start" "$output/holdfast.system" "$work/kept"
+  join_partitions "$image" "$work/start" "$output/holdfast.system" "$work/kept" "$system/root"
   rm -rf "$work"
 }
 
@@ -135,25 +157,31 @@ make_kept() {
   chmod -R go= "$work/var/holdfast"
   truncate -s "${KEPT_MB}M" "$work/kept"
   # With blocks kept for root, the daemon could not use the space that it frees from its reserve on a full disk.
-  mke2fs -q -t ext4 -m 0 -d "$work/var" "$work/kept"
+  mke2fs -q -t ext4 -b 4096 -m 0 -d "$work/var" "$work/kept"
+}
+
+# run_from ROOT PROGRAM ARGUMENT...: runs one of the appliance's programs, for which this machine's C library may be too old.
+run_from() {
+  local libraries=$1/usr/lib/x86_64-linux-gnu
+  "$libraries/ld-linux-x86-64.so.2" --library-path "$libraries" "$1$2" "${@:3}"
 }
 
 # make_start WORK ROOT MEMBER: the partition a machine starts from.
 make_start() {
-  local work=$1 root=$2 member=$3 libraries=$2/usr/lib/x86_64-linux-gnu arguments= name file=$1/start
+  local work=$1 root=$2 member=$3 arguments= name file=$1/start serial=console=ttyS0,115200
+  # Linux uses only the first serial console.
+  [[ $kernel != *console=ttyS* ]] || serial=
   if [ -n "$member" ]; then
-    # This machine's C library may be too old for the appliance's programs.
-    arguments=$("$libraries/ld-linux-x86-64.so.2" --library-path "$libraries" "$root/usr/bin/holdfast" \
-      host kernel-arguments --config "$member/holdfast.toml")
+    arguments=$(run_from "$root" /usr/bin/holdfast host kernel-arguments --config "$member/holdfast.toml")
     name=$(basename "$member")
     [[ ! $name =~ ^[A-Za-z0-9-]+$ ]] || arguments+=" systemd.hostname=$name"
   fi
   printf '%s\n' 'default holdfast*' 'timeout 3' >"$work/loader.conf"
   printf '%s\n' "title Holdfast $version" 'sort-key holdfast' 'version 1' 'linux /holdfast/vmlinuz' 'initrd /holdfast/initrd.img' \
-    "options root=PARTLABEL=holdfast-system rootfstype=squashfs ro quiet panic=5 gpt console=tty0 console=ttyS0,115200 \
+    "options root=PARTLABEL=holdfast-system rootfstype=squashfs ro quiet panic=5 gpt console=tty0 $serial \
 systemd.machine_id=$(tr -d - </proc/sys/kernel/random/uuid) $arguments $kernel" >"$work/holdfast.conf"
-  truncate -s "${START_MB}M" "$file"
-  mkfs.vfat -F 32 -n HOLDFAST "$file" >/dev/null
+  truncate -s "${START_MB[$sector_size]}M" "$file"
+  mkfs.vfat -F 32 -S "$sector_size" -s 1 -n HOLDFAST "$file" >/dev/null
   mmd -i "$file" ::EFI ::EFI/BOOT ::loader ::loader/entries ::holdfast
   mcopy -i "$file" "$root/usr/lib/systemd/boot/efi/systemd-bootx64.efi" ::EFI/BOOT/BOOTX64.EFI
   mcopy -i "$file" "$work/loader.conf" ::loader/loader.conf
@@ -161,10 +189,11 @@ systemd.machine_id=$(tr -d - </proc/sys/kernel/random/uuid) $arguments $kernel" 
   mcopy -i "$file" "$root/boot/vmlinuz" "$root/boot/initrd.img" ::holdfast/
 }
 
-# join_partitions IMAGE START SYSTEM KEPT: one disk with a GUID partition table.
+# join_partitions IMAGE START SYSTEM KEPT ROOT: one disk with a GUID partition table. The table is for one sector size,
+# because systemd-repart refuses a disk that has tables for both.
 join_partitions() {
   local image=$1 at_mb=1 size_mb part table='label: gpt'
-  local -A sizes=([$2]=$START_MB [$3]=$SYSTEM_MB [none]=$SYSTEM_MB [$4]=$KEPT_MB)
+  local -A sizes=([$2]=${START_MB[$sector_size]} [$3]=$SYSTEM_MB [none]=$SYSTEM_MB [$4]=$KEPT_MB)
   local -A labels=([$2]=holdfast-start [$3]=holdfast-system [none]=holdfast-system-b [$4]=holdfast-kept)
   local -A types=([$2]=uefi [$3]=linux [none]=linux [$4]=4D21B016-B534-45C2-A9FB-5C16E091FD2D)
   rm -f "$image"
@@ -180,5 +209,6 @@ join_partitions() {
     at_mb=$((at_mb + size_mb))
   done
   truncate -s "$((at_mb + 1))M" "$image"
-  sfdisk --quiet --wipe=never --wipe-partitions=never "$image" <<<"$table"
+  # The sfdisk of Debian 12 lacks --sector-size.
+  run_from "$5" /usr/sbin/sfdisk --sector-size "$sector_size" --quiet --wipe=never --wipe-partitions=never "$image" <<<"$table"
 }
