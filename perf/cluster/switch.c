@@ -637,7 +637,7 @@ static uint16_t be16_at(const uint8_t *bytes)
         return rte_be_to_cpu_16(*(const unaligned_uint16_t *)bytes);
 }
 
-/* Returns whether a frame holds TCP, ESP or an inner UDP packet, which no real frame of the benchmark does. */
+/* Returns whether a frame holds ESP, an inner UDP packet or a TCP segment of packet.rs, which no real frame does. */
 static bool is_generated(const struct rte_mbuf *packet)
 {
         const uint8_t *type = rte_pktmbuf_mtod_offset(packet, const uint8_t *, ETHER_TYPE);
@@ -646,8 +646,9 @@ static bool is_generated(const struct rte_mbuf *packet)
         if (packet->data_len < ESP_SEQUENCE || (!is_v6 && be16_at(type) != RTE_ETHER_TYPE_IPV4))
                 return false;
         const uint8_t *ip = type + 2, protocol = ip[is_v6 ? 6 : 9], *udp = ip + (is_v6 ? 40 : 20);
+        /* Unlike the gateway's own probes of the targets, those segments have 1 as both their numbers. */
         if (protocol != IPPROTO_UDP)
-                return protocol == IPPROTO_TCP;
+                return protocol == IPPROTO_TCP && !memcmp(udp + 4, "\0\0\0\1\0\0\0\1", 8);
         uint16_t port = be16_at(udp + 2);
         return port == PORT_INNER || (port == PORT_ESP && *(const unaligned_uint32_t *)(udp + 8));
 }
