@@ -8,6 +8,7 @@ case "$1 $2" in
     rm -rf "$own/release"
     mv "$own/next" "$own/release"
     kill "$(cat "$own/pid")" && echo '{"version": 1}' ;;
+  "system verify") exec "$own/release/usr/bin/holdfast" "$@" --keyring "$own/../../disks/keys" ;;
   "system status") echo '{"systems": [{"version": 1, "state": "kept"}]}' ;;
   *) exec "$own/release/usr/bin/holdfast" --socket "$own/socket" "$@" ;;
 esac
