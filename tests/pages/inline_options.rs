@@ -23,13 +23,14 @@ member = [
 ]
 "#;
 
-/// The examples that are for a peer's `swanctl.conf`.
-const STRONGSWAN: &[&str] = &[
+/// The examples that are for a peer's `swanctl.conf`, or for `sysctl.conf`.
+const FOR_OTHER_PROGRAMS: &[&str] = &[
     "auth = pubkey",
     "close_action = start",
     "dpd_delay = 1s",
     "encap = yes",
     "make_before_break = yes",
+    "net.ipv6.conf.all.forwarding = 1",
     "ppk_required = yes",
     "proposals = aes256gcm16-prfsha384-x25519-ke1_mlkem768",
     "send_cert = always",
@@ -107,7 +108,7 @@ fn every_inline_option_in_the_manual_passes_the_config_check() {
     for (page, text) in pages(&root()) {
         found.extend(examples(&text).into_iter().map(|example| (example, page.clone())));
     }
-    found.retain(|example, _| !STRONGSWAN.contains(&example.as_str()));
+    found.retain(|example, _| !FOR_OTHER_PROGRAMS.contains(&example.as_str()));
     assert!(found.len() > 50, "{} examples", found.len());
     let refused: Vec<_> = found
         .iter()
